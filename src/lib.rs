@@ -14,6 +14,7 @@
 //!   has the WebSocket codec and the limits of the gateway, and the gateway reads certificates with the code of the
 //!   links.
 //! - [`pusher`]: translates between Pusher's protocol and the gateway and the server API.
+//! - [`ports`]: what the ports for an application's own processes share: sockets, limits, passwords, metrics.
 //! - [`outbox_table`]: publishes what applications write into a table of PostgreSQL.
 //! - [`data_dir`]: the folder in which a node keeps what it holds while all nodes are down.
 //! - [`hooks`]: how the gateway asks a backend about clients.
@@ -57,6 +58,7 @@ pub mod node;
 pub mod outbox_table;
 pub mod outlet;
 pub mod plain;
+pub mod ports;
 pub mod pusher;
 pub mod traces;
 pub mod trust;

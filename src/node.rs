@@ -13,6 +13,7 @@ mod notice;
 mod open_files;
 mod outbox;
 mod place;
+mod ports;
 mod post;
 mod reload;
 mod self_check;
@@ -50,6 +51,7 @@ use crate::log;
 use crate::mailbox::CoreSender;
 use crate::membership::{MemberState, Membership};
 use crate::peers::Peers;
+use crate::ports::Ports;
 use crate::protocol::peer::SlotRange;
 use crate::tasks::{self, Broken};
 
@@ -142,6 +144,8 @@ pub struct Node<L: Listener = TcpListener> {
     gateway: Gateway<L>,
     /// Serves applications of GatewayWorker, if it is on.
     gatewayworker: Option<GatewayWorker>,
+    /// The connections of an application's own processes.
+    ports: Ports,
     /// The certificate that clients see, if they connect with TLS.
     certificate: Option<Arc<Certificate>>,
     /// The API with the present configuration.
@@ -202,6 +206,7 @@ impl<L: Listener> Node<L> {
         let left = || deadline.saturating_duration_since(Instant::now());
         let departure = self.facts.departure();
         departure.reach(DepartureStage::Closing);
+        self.ports.announce_leaving();
         let members = self.membership.as_ref().map(|it| names(&it.snapshots().borrow()));
         if let Some(membership) = &self.membership {
             membership.set_state(MemberState::Leaving);
@@ -253,7 +258,7 @@ impl<L: Listener> Node<L> {
                     gatewayworker.drain(pace).await;
                 }
             };
-            tokio::join!(self.gateway.drain(pace), of_php);
+            tokio::join!(self.gateway.drain(pace), of_php, self.ports.drain());
             departure.calls_answered().await;
         };
         if timeout(within, closed).await.is_err() {
@@ -263,7 +268,8 @@ impl<L: Listener> Node<L> {
 
     /// Stops without handing anything over, and waits no longer than `within` for the parts to end.
     pub async fn stop(self, within: Duration) {
-        let Self { gateway, membership, peers, tasks, .. } = self;
+        let Self { gateway, ports, membership, peers, tasks, .. } = self;
+        ports.stop();
         let ended = async {
             gateway.stop().await;
             if let Some(membership) = membership {

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 
 use super::error::ApiError;
-use super::{Api, departure, json, key};
+use super::{Api, departure, json};
 use crate::config::{ApiKey, ApiRight};
 use crate::intake::{self, UnreadBody};
 
@@ -78,7 +78,7 @@ async fn login(State(api): State<Arc<Api>>, request: Request) -> Response {
     };
     let mut fields = url::form_urlencoded::parse(&body);
     let given = fields.find(|(name, _)| name == "key").map(|(_, key)| key);
-    let Some(found) = key::known(&api.keys, given.iter().map(|key| key.trim())) else {
+    let Some(found) = ApiKey::among(&api.keys, given.iter().map(|key| key.trim())) else {
         api.note_stranger(&ApiError::Unauthorized("the API key is wrong"));
         return page::login(StatusCode::UNAUTHORIZED, page::WRONG);
     };

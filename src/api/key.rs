@@ -4,8 +4,6 @@ use std::sync::Mutex;
 
 use axum::extract::Query;
 use axum::http::{HeaderMap, Uri, header};
-use ring::digest::{SHA256, digest};
-use subtle::{ConditionallySelectable as _, ConstantTimeEq as _};
 
 use super::error::ApiError;
 use crate::config::{ApiKey, ApiRight};
@@ -40,23 +38,8 @@ pub(super) fn find<'a>(
     if given.peek().is_none() {
         return Err(ApiError::Unauthorized("the header X-API-Key is missing"));
     }
-    known(keys, given).ok_or(ApiError::Unauthorized("the API key is wrong"))
-}
-
-/// The key that one of these texts is.
-pub(super) fn known<T: AsRef<str>>(
-    keys: &[ApiKey],
-    given: impl Iterator<Item = T>,
-) -> Option<&ApiKey> {
-    // Every hash is compared to its end, and with all keys, so that the time taken tells nothing about them.
-    let mut found = u64::MAX;
-    for given in given {
-        let given = digest(&SHA256, given.as_ref().as_bytes());
-        for (at, key) in (0..).zip(keys) {
-            found.conditional_assign(&at, key.hash.ct_eq(given.as_ref()));
-        }
-    }
-    usize::try_from(found).ok().and_then(|at| keys.get(at))
+    ApiKey::among(keys, given.map(Cow::into_owned))
+        .ok_or(ApiError::Unauthorized("the API key is wrong"))
 }
 
 /// Refuses a method for which a key isn't good.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use ring::digest::{SHA256, digest};
+use subtle::{ConditionallySelectable as _, ConstantTimeEq as _};
 use toml::{Table, Value};
 
 use super::knobs::is_plain;
@@ -52,6 +53,28 @@ pub struct ApiKeys {
 }
 
 impl ApiKey {
+    /// A key without a name, which has all rights.
+    pub fn unnamed(secret: &SecretText) -> Self {
+        let (rights, secret) = (ApiRight::ALL.to_vec(), secret.clone());
+        Self { name: String::new(), rights, hash: hash(&secret), secret: Some(secret) }
+    }
+
+    /// The key that one of the given texts is.
+    pub fn among<T: AsRef<[u8]>>(
+        keys: &[Self],
+        given: impl IntoIterator<Item = T>,
+    ) -> Option<&Self> {
+        // Every hash is compared to its end, and with all keys, so that the time taken tells nothing about them.
+        let mut found = u64::MAX;
+        for given in given {
+            let given = digest(&SHA256, given.as_ref());
+            for (at, key) in (0..).zip(keys) {
+                found.conditional_assign(&at, key.hash.ct_eq(given.as_ref()));
+            }
+        }
+        usize::try_from(found).ok().and_then(|at| keys.get(at))
+    }
+
     /// The same key with one more right.
     pub fn with(mut self, right: ApiRight) -> Self {
         if !self.rights.contains(&right) {
@@ -82,13 +105,7 @@ impl ApiKeys {
 
     /// All keys, each with its name and rights.
     pub fn all(&self) -> Vec<ApiKey> {
-        let plain = self.plain.iter().map(|secret| ApiKey {
-            name: String::new(),
-            rights: ApiRight::ALL.to_vec(),
-            hash: hash(secret),
-            secret: Some(secret.clone()),
-        });
-        plain.chain(self.named.iter().cloned()).collect()
+        self.plain.iter().map(ApiKey::unnamed).chain(self.named.iter().cloned()).collect()
     }
 
     /// Says which named key is there twice: its rights would depend on which of the two is found.

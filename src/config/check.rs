@@ -19,6 +19,7 @@ impl Config {
         self.client_conflicts(&mut found);
         self.gatewayworker_conflicts(&mut found);
         self.pusher_conflicts(&mut found);
+        self.port_conflicts(&mut found);
         self.hook_conflicts(&mut found);
         self.event_conflicts(&mut found);
         if self.data_sync.is_zero() && self.data_dir.is_none() {
@@ -51,6 +52,7 @@ impl Config {
             && self.client.connect_hook.get().is_none()
             && self.gatewayworker.listen.is_none()
             && self.pusher.apps.0.is_empty()
+            && self.ports.open().next().is_none()
         {
             found.push(
                 "no client can connect: set `token.hmac_secret`, `client.connect_hook` or `client.allow_anonymous`, or try `--dev`"
@@ -94,12 +96,13 @@ impl Config {
 
     /// A secret and a file for it in the same layer; see [`Config::settle_secrets`].
     fn secret_conflicts(&self, found: &mut Vec<String>) {
-        let (token, api) = (&self.token, &self.api);
+        let (token, api, redis) = (&self.token, &self.api, &self.ports.redis);
         for (text, set, file) in [
             ("secret", self.secret.is_some(), &self.secret_file),
             ("previous_secret", self.previous_secret.is_some(), &self.previous_secret_file),
             ("token.hmac_secret", token.hmac_secret.is_some(), &token.hmac_secret_file),
             ("api.keys", !api.keys.plain.is_empty(), &api.keys_file),
+            ("redis.password", redis.password.is_some(), &redis.password_file),
             ("outbox.database", self.outbox.database.is_some(), &self.outbox.database_file),
         ] {
             if set && file.is_some() {
@@ -225,7 +228,7 @@ impl GatewayWorkerConfig {
 }
 
 /// Whether two listeners can't have both addresses.
-fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+pub(super) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let (a, b) = (one.ip(), other.ip());
     let same_host = a == b || a.is_unspecified() || b.is_unspecified();
     same_host && one.port() == other.port() && one.port() != 0

@@ -12,6 +12,7 @@ mod events;
 mod gatewayworker;
 mod node;
 mod outbox;
+mod ports;
 mod pusher;
 mod traces;
 
@@ -73,6 +74,7 @@ impl Knob<Config> {
             "token.keys",
             "api.keys",
             "gatewayworker.secret",
+            "redis.password",
             "outbox.database",
         ];
         keys.contains(&self.key)
@@ -138,12 +140,13 @@ macro_rules! knob {
 use knob;
 
 /// All keys except those of channels, by topic: first those outside tables, then tables.
-const TOPICS: [&[Knob<Config>]; 9] = [
+const TOPICS: [&[Knob<Config>]; 10] = [
     node::NODE,
     clients::CLIENTS,
     access::ACCESS,
     gatewayworker::GATEWAYWORKER,
     pusher::PUSHER,
+    ports::PORTS,
     events::EVENTS,
     outbox::OUTBOX,
     traces::TRACES,

@@ -29,6 +29,7 @@ mod likeness;
 pub mod log_level;
 pub mod network;
 mod outbox;
+mod ports;
 mod private;
 mod published;
 mod pusher;
@@ -59,6 +60,7 @@ pub use layers::{Layers, Surroundings};
 pub use log_level::LogLevel;
 pub use network::Network;
 pub use outbox::OutboxConfig;
+pub use ports::{PortAddress, PortLimits, PortProtocol, PortsConfig, RedisConfig, WorkermanConfig};
 pub use pusher::{PusherApp, PusherApps, PusherConfig};
 pub use quota::Quota;
 pub use secret::SecretText;
@@ -153,6 +155,8 @@ pub struct Config {
     pub gatewayworker: GatewayWorkerConfig,
     /// Apps whose clients and services speak Pusher.
     pub pusher: PusherConfig,
+    /// The ports for an application's own processes.
+    pub ports: PortsConfig,
     /// The events that a backend is told.
     pub events: EventsConfig,
     /// A table whose rows become publications.
@@ -364,6 +368,7 @@ impl Default for Config {
             hooks: HookList::default(),
             gatewayworker: GatewayWorkerConfig::default(),
             pusher: PusherConfig::default(),
+            ports: PortsConfig::default(),
             events: EventsConfig::default(),
             outbox: OutboxConfig::default(),
             traces: TracesConfig::default(),

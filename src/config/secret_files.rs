@@ -1,5 +1,5 @@
-//! Secrets in files: those of the cluster, the key of connect tokens, the keys of the server API, the database of
-//! the outbox. The command line reads them at start.
+//! Secrets in files: those of the cluster, the key of connect tokens, the keys of the server API, the password for
+//! Redis, the database of the outbox. The command line reads them at start.
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const ENDING_LEN_MAX: usize = 5;
 
 impl Config {
     /// Reads the secrets that are given as files, and checks those of the cluster. Afterwards `secret`,
-    /// `previous_secret`, `token.hmac_secret`, `api.keys` and `outbox.database` hold them.
+    /// `previous_secret`, `token.hmac_secret`, `api.keys`, `redis.password` and `outbox.database` hold them.
     pub fn read_secrets(mut self) -> Result<Self, ConfigError> {
         let mut problems = Vec::new();
         let (secret, previous) = (&mut self.secret, &mut self.previous_secret);
@@ -31,6 +31,7 @@ impl Config {
         problems.extend(self.read_token_secret().err());
         problems.extend(self.read_token_keys().err().map(without_secret));
         problems.extend(self.read_api_keys().err());
+        problems.extend(self.read_redis_password().err());
         problems.extend(self.read_outbox_database().err());
         problems.extend(self.read_hook_secrets().err().map(without_secret));
         if problems.is_empty() { Ok(self) } else { Err(ConfigError::Invalid(problems)) }
@@ -56,6 +57,14 @@ impl Config {
         self.api.keys.doubled().map_or(Ok(()), |twice| Err(Problem::Conflict(twice)))
     }
 
+    fn read_redis_password(&mut self) -> Result<(), Problem> {
+        let redis = &mut self.ports.redis;
+        let Some(path) = &redis.password_file else { return Ok(()) };
+        let password = read_line(path).map_err(|why| unfit("redis.password_file", path, why))?;
+        redis.password = Some(password);
+        redis.exposure_at(redis.listen.as_ref()).map_or(Ok(()), |it| Err(Problem::Conflict(it)))
+    }
+
     fn read_outbox_database(&mut self) -> Result<(), Problem> {
         let Some(path) = &self.outbox.database_file else { return Ok(()) };
         let database = read_line(path);
@@ -67,12 +76,18 @@ impl Config {
     /// If a secret and a file for it come from different layers, only the one of the higher layer
     /// stays. In the same layer, they exclude each other.
     pub(super) fn settle_secrets(&mut self) {
-        let Self { origins, token, api, outbox, .. } = self;
+        let Self { origins, token, api, outbox, ports, .. } = self;
         let (previous, file) = (&mut self.previous_secret, &mut self.previous_secret_file);
         settle(origins, "secret", &mut self.secret, &mut self.secret_file);
         settle(origins, "previous_secret", previous, file);
         settle(origins, "token.hmac_secret", &mut token.hmac_secret, &mut token.hmac_secret_file);
         settle(origins, "api.keys", &mut api.keys.plain, &mut api.keys_file);
+        settle(
+            origins,
+            "redis.password",
+            &mut ports.redis.password,
+            &mut ports.redis.password_file,
+        );
         settle(origins, "outbox.database", &mut outbox.database, &mut outbox.database_file);
     }
 }

@@ -193,7 +193,8 @@ impl NodeSockets {
             MeshSockets::new(socket, advertise)
         });
         let mesh = peers.transpose()?;
-        let files = open_files::for_clients(config.client.connections_max);
+        let files =
+            open_files::for_clients(config.client.connections_max, config.ports.connections_max());
         let (clocks, tasks, storage) = (Clocks::of_machine(), Tasks::default(), Arc::new(Folders));
         let (listener, admin, threads) = (self.listener, self.admin, threads(config));
         Ok(Environment { listener, admin, bound, mesh, files, clocks, threads, tasks, storage })

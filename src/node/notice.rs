@@ -15,6 +15,7 @@ impl<L: Listener> Node<L> {
     pub async fn leave(self, notice: Duration, within: Duration) -> Result<(), DataDirError> {
         let began = Instant::now();
         self.facts.departure().reach(DepartureStage::Announced);
+        self.ports.announce_leaving();
         if let Some(membership) = &self.membership {
             // Without another node, clients and calls can't go elsewhere.
             let _over = timeout(notice, others_gone(membership)).await;

@@ -15,10 +15,10 @@ const BESIDE_MAX: u64 = 8192 + 16;
 const UNLIMITED: u64 = if cfg!(target_os = "macos") { 10_240 } else { u64::MAX };
 
 /// Raises the limit of open files as far as `connections_max` clients need it and the system
-/// allows. Returns how many files are for clients.
-pub(super) fn for_clients(connections_max: u32) -> usize {
+/// allows. Returns how many files are for clients. The connections at the ports for `processes` get up to a quarter.
+pub(super) fn for_clients(connections_max: u32, processes: u64) -> usize {
     let limit = getrlimit(Resource::Nofile);
-    let wanted = u64::from(connections_max) + BESIDE_MAX + OWN_MAX;
+    let wanted = u64::from(connections_max) + processes + BESIDE_MAX + OWN_MAX;
     let raised = raised(limit, wanted);
     let files = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => raised.current,
@@ -28,7 +28,8 @@ pub(super) fn for_clients(connections_max: u32) -> usize {
         }
     };
     let files = files.unwrap_or(u64::MAX);
-    usize::try_from(files - own(files)).unwrap_or(usize::MAX)
+    usize::try_from((files - own(files)).saturating_sub(processes.min(files / 4)))
+        .unwrap_or(usize::MAX)
 }
 
 /// Warns if there are too few files for `connections_max` clients.

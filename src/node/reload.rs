@@ -12,6 +12,7 @@ use super::{Node, certificates};
 use crate::config::{Config, HookName, SettingOrigin};
 use crate::gateway::socket::Listener;
 use crate::log::SetLevel;
+use crate::ports::PortRules;
 
 pub(super) mod changes;
 
@@ -40,6 +41,12 @@ const LIVE: &[&str] = &[
     "client.compression",
     "client.compression_min",
     "pusher.",
+    "redis.password",
+    "redis.password_file",
+    "redis.api_keys",
+    "redis.connections_max",
+    "redis.unread_max",
+    "workerman.connections_max",
     "per_user.",
     "per_address.",
     "token.",
@@ -102,6 +109,12 @@ impl Reloads {
             "`dev` changes what everybody may do: restart the node"
         );
         self.keep_doors_open(&next)?;
+        // The port stays where it is until a restart, whatever the new `redis.listen` says.
+        if let Some(problem) =
+            next.ports.redis.exposure_at(self.started.ports.redis.listen.as_ref())
+        {
+            anyhow::bail!(problem);
+        }
         for warning in next.warnings() {
             tracing::warn!(%warning, "config.questionable");
         }
@@ -149,6 +162,7 @@ impl Reloads {
         {
             served.follow(rooms).await;
         }
+        node.ports.follow(PortRules::of(next));
         node.self_check.follow(next);
         let api = node.api.load().renewed(next, hooks);
         node.gateway.set_routes(routes(next, &api));

@@ -22,6 +22,7 @@ const SHARED: &[&str] = &[
     "hooks",
     "events.",
     "pusher.",
+    "redis.sentinel_name",
     "message_max",
     "degraded",
     "partition",

@@ -16,6 +16,7 @@ use super::informant::Informant;
 use super::neighbours::Neighbours;
 use super::outbox::{OutboxReader, outbox_settings};
 use super::place::{self, Me, join};
+use super::ports::{PortParts, PortSockets};
 use super::post::{Letterboxes, Post};
 use super::self_check::SelfCheck;
 use super::settings::{Telling, gateway_config, pusher_apps, recipients, settings};
@@ -43,6 +44,7 @@ use crate::memory::Memory;
 use crate::outbox_table;
 use crate::ownership::outlook::Outlook;
 use crate::peers::{PeerEvent, Peers};
+use crate::ports::{PortRules, Ports, RedisAddresses};
 use crate::protocol::backend::EventBatch;
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::peer::PeerFrame;
@@ -124,6 +126,8 @@ pub(super) async fn start<L: Listener>(
     let site =
         GatewayWorkerSetup::bind(&ground, mesh.as_ref().map(|mesh| mesh.advertise), &mut shards)?;
     let (site, wanted) = site.unzip();
+    let port_sockets = PortSockets::bind(config)?;
+    let redis = port_sockets.redis_address(config, mesh.as_ref().map(|it| it.advertise.ip()));
     let me = Me {
         gatewayworker: site.as_ref().map(GatewayWorkerSetup::address),
         wanted,
@@ -170,11 +174,22 @@ pub(super) async fn start<L: Listener>(
         of_clients,
         threads,
     )?;
+    let ports = Ports::new(PortRules::of(config), memory.clone());
+    let parts = PortParts {
+        config,
+        ports: ports.clone(),
+        facts: nodes.clone(),
+        memory: memory.clone(),
+        wall: clocks.wall,
+        redis: RedisAddresses::new(redis, Vec::new),
+    };
+    port_sockets.serve(&parts, &mut *facts.registry_mut()?, &mut tasks);
     let (failures, failures_in) = mpsc::channel(4);
     let mut node = Node {
         core: core.clone(),
         gateway,
         gatewayworker: None,
+        ports,
         certificate,
         api,
         membership,

@@ -1,0 +1,306 @@
+//! Settings of the ports for an application's own processes: `[redis]` and `[workerman]`.
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use toml::Value;
+
+use super::check::overlap;
+use super::setting::{Raw, Setting};
+use super::{ByteSize, Config, HostPort, SecretText};
+
+/// Shortest password of a port that other machines reach. They can try very many in a second.
+const PASSWORD_BYTES_MIN: usize = 16;
+
+orbweb_cores::named_enum! {
+    /// A protocol that processes speak.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PortProtocol,
+    /// Its name in logs, metrics and lists.
+    name {
+        /// That of Redis.
+        Redis: "redis",
+        /// That of Workerman's Channel.
+        Channel: "channel",
+        /// That of Workerman's GlobalData.
+        GlobalData: "global_data",
+    }
+}
+
+impl PortProtocol {
+    /// The setting that opens its port.
+    pub fn listen_key(self) -> &'static str {
+        match self {
+            Self::Redis => "redis.listen",
+            Self::Channel => "workerman.channel_listen",
+            Self::GlobalData => "workerman.global_data_listen",
+        }
+    }
+}
+
+/// A host with a port that must be written.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ToldAddress(pub HostPort);
+
+impl Setting for ToldAddress {
+    const ALLOWED: &'static str = "HOST:PORT";
+
+    fn read(raw: Raw<'_>) -> Option<Self> {
+        let address = HostPort::read(raw)?;
+        raw.text()?.ends_with(&format!(":{}", address.port)).then_some(Self(address))
+    }
+
+    fn show(&self) -> Option<Value> {
+        self.0.show()
+    }
+}
+
+/// Where a port listens.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PortAddress {
+    /// At a TCP address.
+    Tcp(SocketAddr),
+    /// At a Unix socket.
+    Unix(PathBuf),
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PortsConfig {
+    /// The port that speaks Redis' protocol.
+    pub redis: RedisConfig,
+    /// The ports for Workerman's Channel and GlobalData.
+    pub workerman: WorkermanConfig,
+}
+
+/// The port that speaks Redis' protocol.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RedisConfig {
+    /// Its address; `None` = closed.
+    pub listen: Option<PortAddress>,
+    /// How processes reach it, if not at its own address.
+    pub advertise: Option<ToldAddress>,
+    /// A password that gives all rights.
+    pub password: Option<SecretText>,
+    /// A file with that password.
+    pub password_file: Option<PathBuf>,
+    /// Whether keys of the server API are passwords.
+    pub api_keys: bool,
+    /// The name of the master that clients ask a Sentinel for.
+    pub sentinel_name: String,
+    /// Limits of its connections.
+    pub limits: PortLimits,
+}
+
+/// The ports for Workerman's Channel and GlobalData.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct WorkermanConfig {
+    /// The address for Channel; `None` = closed.
+    pub channel_listen: Option<PortAddress>,
+    /// The address for GlobalData; `None` = closed.
+    pub global_data_listen: Option<PortAddress>,
+    /// Whether they may be addresses that other machines reach.
+    pub listen_anywhere: bool,
+    /// Limits of the connections at each of the two.
+    pub limits: PortLimits,
+}
+
+/// Limits of the connections at one port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PortLimits {
+    /// Maximum number of connections.
+    pub connections_max: u32,
+    /// Bytes that may wait for one of them.
+    pub unread_max: ByteSize,
+}
+
+impl Default for RedisConfig {
+    fn default() -> Self {
+        Self {
+            listen: None,
+            advertise: None,
+            password: None,
+            password_file: None,
+            api_keys: false,
+            sentinel_name: "mymaster".to_owned(),
+            limits: PortLimits::default(),
+        }
+    }
+}
+
+impl Default for PortLimits {
+    fn default() -> Self {
+        Self { connections_max: 10_000, unread_max: ByteSize(32 << 20) }
+    }
+}
+
+impl PortAddress {
+    /// Whether other machines may reach it.
+    pub fn is_public(&self) -> bool {
+        matches!(self, Self::Tcp(address) if !address.ip().to_canonical().is_loopback())
+    }
+
+    fn collides_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Tcp(one), Self::Tcp(other)) => overlap(*one, *other),
+            _ => self == other,
+        }
+    }
+}
+
+impl fmt::Display for PortAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => address.fmt(f),
+            Self::Unix(path) => write!(f, "unix:{}", path.display()),
+        }
+    }
+}
+
+impl Setting for PortAddress {
+    const ALLOWED: &'static str = "a port on 127.0.0.1, an IP address with a port, or unix:/PATH";
+
+    fn read(raw: Raw<'_>) -> Option<Self> {
+        if let Some(port) = u16::read(raw) {
+            return Some(Self::Tcp((Ipv4Addr::LOCALHOST, port).into()));
+        }
+        let text = raw.text()?;
+        match text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:")) {
+            Some(path) => path.starts_with('/').then(|| Self::Unix(path.into())),
+            None => text.parse().ok().map(Self::Tcp),
+        }
+    }
+
+    fn show(&self) -> Option<Value> {
+        Some(Value::String(self.to_string()))
+    }
+}
+
+impl RedisConfig {
+    /// Whether connections must log in.
+    pub fn has_password(&self) -> bool {
+        self.password.is_some() || self.password_file.is_some() || self.api_keys
+    }
+
+    /// The problem that other machines could use the port at `listen` without a password, or guess it.
+    pub fn exposure_at(&self, listen: Option<&PortAddress>) -> Option<String> {
+        let listen = listen.filter(|listen| listen.is_public())?;
+        if !self.has_password() {
+            return Some(format!(
+                "`redis.listen` is {listen}, where everybody who reaches it could read and change all values: set `redis.password` or `redis.api_keys`, or listen on 127.0.0.1"
+            ));
+        }
+        let is_short = self.password.as_ref()?.expose().len() < PASSWORD_BYTES_MIN;
+        is_short.then(|| format!(
+            "`redis.listen` is {listen}, which others can reach, so `redis.password` needs at least {PASSWORD_BYTES_MIN} characters: make one with `orbweb secret`"
+        ))
+    }
+}
+
+impl PortsConfig {
+    /// The addresses of the open ports.
+    pub fn open(&self) -> impl Iterator<Item = (PortProtocol, &PortAddress)> {
+        let all = [
+            (PortProtocol::Redis, &self.redis.listen),
+            (PortProtocol::Channel, &self.workerman.channel_listen),
+            (PortProtocol::GlobalData, &self.workerman.global_data_listen),
+        ];
+        all.into_iter().filter_map(|(protocol, address)| Some((protocol, address.as_ref()?)))
+    }
+
+    /// Maximum number of connections at all open ports.
+    pub fn connections_max(&self) -> u64 {
+        let limits = |protocol| match protocol {
+            PortProtocol::Redis => self.redis.limits,
+            PortProtocol::Channel | PortProtocol::GlobalData => self.workerman.limits,
+        };
+        self.open().map(|(protocol, _)| u64::from(limits(protocol).connections_max)).sum()
+    }
+}
+
+impl Config {
+    pub(super) fn port_conflicts(&self, found: &mut Vec<String>) {
+        let PortsConfig { redis, workerman } = &self.ports;
+        found.extend(redis.exposure_at(redis.listen.as_ref()));
+        if redis.api_keys && self.api.keys.is_empty() && self.api.keys_file.is_none() {
+            found.push(
+                "`redis.api_keys` makes the keys of the server API passwords, and there are none: set `api.keys`"
+                    .to_owned(),
+            );
+        }
+        let others = [("listen", Some(self.listen)), ("admin_listen", self.admin_listen)];
+        let mut taken: Vec<_> =
+            others.into_iter().filter_map(|(key, at)| Some((key, PortAddress::Tcp(at?)))).collect();
+        for (protocol, address) in self.ports.open() {
+            let key = protocol.listen_key();
+            if protocol != PortProtocol::Redis && address.is_public() && !workerman.listen_anywhere
+            {
+                found.push(format!(
+                    "`{key}` is {address}, and the protocol has no password: everybody who reaches it can make objects in your PHP processes. Listen on 127.0.0.1, or set `workerman.listen_anywhere` if only your own machines reach that address"
+                ));
+            }
+            if let Some((other, _)) = taken.iter().find(|(_, other)| other.collides_with(address)) {
+                found.push(format!("`{key}` ({address}) needs another address than `{other}`"));
+            }
+            taken.push((key, address.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::knobs::knobs;
+
+    fn conflicts(settings: &[(&str, &str)]) -> String {
+        let mut config = Config::default();
+        for (key, value) in settings {
+            let knob = knobs().find(|knob| knob.key == *key).expect(key);
+            assert!(knob.set(&mut config, Raw::Text(value)), "{key} = {value}");
+        }
+        let mut found = Vec::new();
+        config.port_conflicts(&mut found);
+        found.join("\n")
+    }
+
+    #[test]
+    fn a_bare_port_is_on_loopback() {
+        let shown = |raw| PortAddress::read(raw).map(|address| address.to_string());
+        assert_eq!(shown(Raw::Toml(&Value::Integer(6379))).as_deref(), Some("127.0.0.1:6379"));
+        for (text, read) in [
+            ("2206", Some("127.0.0.1:2206")),
+            ("[::]:1", Some("[::]:1")),
+            ("unix:/run/a", Some("unix:/run/a")),
+            ("unix:///run/a", Some("unix:/run/a")),
+            ("unix:a", None),
+            ("70000", None),
+            ("0.0.0.0", None),
+        ] {
+            assert_eq!(shown(Raw::Text(text)).as_deref(), read, "{text}");
+        }
+    }
+
+    #[test]
+    fn other_machines_reach_a_port_only_with_a_password_or_an_explicit_setting() {
+        let (redis, key) = (("redis.listen", "0.0.0.0:6379"), "0123456789abcdef");
+        assert!(conflicts(&[redis]).contains("set `redis.password` or `redis.api_keys`"));
+        assert!(conflicts(&[redis, ("redis.password", "short")]).contains("at least 16"));
+        assert!(conflicts(&[redis, ("redis.api_keys", "true")]).contains("set `api.keys`"));
+        assert_eq!(conflicts(&[redis, ("redis.password", key)]), "");
+        assert_eq!(conflicts(&[redis, ("redis.api_keys", "true"), ("api.keys", key)]), "");
+        assert_eq!(conflicts(&[("redis.listen", "6379"), ("redis.password", "short")]), "");
+        for key in ["workerman.channel_listen", "workerman.global_data_listen"] {
+            let public = (key, "10.0.0.1:2206");
+            assert!(conflicts(&[public]).contains("`workerman.listen_anywhere`"));
+            assert_eq!(conflicts(&[public, ("workerman.listen_anywhere", "true")]), "");
+        }
+    }
+
+    #[test]
+    fn each_port_needs_its_own_address() {
+        let twice = [("redis.listen", "unix:/a"), ("workerman.channel_listen", "unix:/a")];
+        assert!(conflicts(&twice).ends_with("another address than `redis.listen`"));
+        assert!(conflicts(&[("redis.listen", "8000")]).ends_with("than `listen`"));
+        assert_eq!(conflicts(&[("redis.listen", "0"), ("workerman.channel_listen", "0")]), "");
+    }
+}

@@ -1,0 +1,97 @@
+//! Binds the ports for an application's own processes, and gives each protocol the parts of the node that it needs.
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use prometheus_client::registry::Registry;
+use tokio::time::sleep;
+
+use super::started::Started;
+use crate::api::{NodeFacts, NodeState, ServingState};
+use crate::config::{Config, HostPort, PortAddress};
+use crate::memory::Memory;
+use crate::ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
+use crate::protocol::time::WallClock;
+
+/// Pause between two looks at a node that isn't ready yet.
+const READY_PAUSE: Duration = Duration::from_millis(50);
+/// After so many looks at a node that serves, the ports open although it still waits for copies.
+const SERVING_LOOKS: u32 = 40;
+
+/// The parts of the node that protocols use.
+pub(super) struct PortParts<'a> {
+    /// The configuration at the start.
+    pub(super) config: &'a Config,
+    pub(super) ports: Ports,
+    pub(super) facts: Arc<dyn NodeFacts>,
+    pub(super) memory: Memory,
+    pub(super) wall: WallClock,
+    pub(super) redis: RedisAddresses,
+}
+
+/// The bound sockets of the ports.
+pub(super) struct PortSockets(Vec<PortListener>);
+
+impl PortSockets {
+    pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
+        let bind = |(protocol, address): (PortProtocol, &PortAddress)| {
+            PortListener::bind(protocol, address).with_context(|| {
+                format!("`{}`: cannot serve processes on {address}", protocol.listen_key())
+            })
+        };
+        config.ports.open().map(bind).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// The address at which processes reach the port of Redis. `mesh`: the address that other nodes are told.
+    pub(super) fn redis_address(&self, config: &Config, mesh: Option<IpAddr>) -> Option<HostPort> {
+        let listener = self.0.iter().find(|it| it.protocol == PortProtocol::Redis)?;
+        if let Some(told) = &config.ports.redis.advertise {
+            return Some(told.0.clone());
+        }
+        let PortAddress::Tcp(bound) = listener.address else { return None };
+        let any = || mesh.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let host = if bound.ip().is_unspecified() { any() } else { bound.ip() };
+        Some(HostPort { host: host.to_string(), port: bound.port() })
+    }
+
+    /// Gives each socket to its protocol.
+    pub(super) fn serve(self, parts: &PortParts<'_>, registry: &mut Registry, tasks: &mut Started) {
+        if self.0.is_empty() {
+            return;
+        }
+        registry.register_collector(Box::new(parts.ports.clone()));
+        tasks.errand("opening of ports", open_when_ready(parts.ports.clone(), parts.facts.clone()));
+        let mut opening = PortOpening { listeners: self.0, ports: &parts.ports, tasks };
+        // Each protocol: `opening.serve(PortProtocol::X, || x::service(parts, registry));`
+        let _ = &mut opening;
+    }
+}
+
+/// The sockets that no protocol has yet.
+struct PortOpening<'a> {
+    listeners: Vec<PortListener>,
+    ports: &'a Ports,
+    tasks: &'a Started,
+}
+
+impl PortOpening<'_> {
+    /// Makes the service only if its port is open.
+    fn serve<S: PortService>(&mut self, protocol: PortProtocol, service: impl FnOnce() -> Arc<S>) {
+        if let Some(at) = self.listeners.iter().position(|it| it.protocol == protocol) {
+            self.ports.serve(self.listeners.swap_remove(at), service(), &self.tasks.by);
+        }
+    }
+}
+
+/// Copying much data may take long, and the owners answer meanwhile. So a node that serves doesn't wait for all of it.
+async fn open_when_ready(ports: Ports, facts: Arc<dyn NodeFacts>) {
+    let mut serving_looks = 0;
+    while serving_looks < SERVING_LOOKS && facts.ready().await.is_err() {
+        let report = facts.report();
+        let serves = report.state == NodeState::Up && report.serving != ServingState::No;
+        serving_looks = if serves { serving_looks + 1 } else { 0 };
+        sleep(READY_PAUSE).await;
+    }
+    ports.open();
+}

@@ -1,0 +1,129 @@
+//! Listens at a TCP address or a Unix socket, and hides which of the two a connection has.
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::time::Duration;
+
+use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
+
+use super::PortProtocol;
+use crate::config::PortAddress;
+
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: i32 = 4_096;
+/// The node's user and group may use a Unix socket.
+const SOCKET_MODE: u32 = 0o660;
+/// Silence after which the system asks whether a process's machine is still there. Idle connections are usual.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
+/// Pause between such questions.
+const KEEPALIVE_PAUSE: Duration = Duration::from_secs(5);
+
+/// A connected socket of either kind.
+pub(super) trait PortSocket:
+    AsyncRead + AsyncWrite + AsFd + Unpin + Send + Sync + std::fmt::Debug
+{
+}
+
+impl PortSocket for TcpStream {}
+impl PortSocket for tokio::net::UnixStream {}
+
+/// A connection that was just accepted.
+pub(super) struct Caller {
+    pub(super) socket: Box<dyn PortSocket>,
+    pub(super) address: String,
+}
+
+/// A bound socket. The file of a Unix socket is removed with it.
+#[derive(Debug)]
+pub struct PortListener {
+    /// The protocol that it is for.
+    pub protocol: PortProtocol,
+    /// Its address, with the port that the system chose in place of 0.
+    pub address: PortAddress,
+    socket: ListeningSocket,
+}
+
+#[derive(Debug)]
+enum ListeningSocket {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl PortListener {
+    /// Binds an address. Must be called on a runtime.
+    pub fn bind(protocol: PortProtocol, address: &PortAddress) -> io::Result<Self> {
+        match address {
+            PortAddress::Tcp(address) => {
+                let socket = Socket::new(Domain::for_address(*address), Type::STREAM, None)?;
+                socket.set_reuse_address(true)?;
+                socket.bind(&(*address).into())?;
+                let socket = TcpListener::from_std(listening(socket)?.into())?;
+                let address = PortAddress::Tcp(socket.local_addr()?);
+                Ok(Self { protocol, address, socket: ListeningSocket::Tcp(socket) })
+            }
+            PortAddress::Unix(path) => {
+                remove_if_abandoned(path)?;
+                let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+                socket.bind(&SockAddr::unix(path)?)?;
+                fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
+                let socket = UnixListener::from_std(listening(socket)?.into())?;
+                Ok(Self {
+                    protocol,
+                    address: address.clone(),
+                    socket: ListeningSocket::Unix(socket),
+                })
+            }
+        }
+    }
+
+    /// Cancel-safe.
+    pub(super) async fn accept(&self) -> io::Result<Caller> {
+        match &self.socket {
+            ListeningSocket::Tcp(listener) => {
+                let (socket, from) = listener.accept().await?;
+                let times =
+                    TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_PAUSE);
+                // These fail if the process has gone already. What it sent is still worth reading.
+                let _gone = socket.set_nodelay(true);
+                let _gone = SockRef::from(&socket).set_tcp_keepalive(&times);
+                Ok(Caller { socket: Box::new(socket), address: from.to_string() })
+            }
+            ListeningSocket::Unix(listener) => {
+                let (socket, _) = listener.accept().await?;
+                Ok(Caller { socket: Box::new(socket), address: "unix".to_owned() })
+            }
+        }
+    }
+}
+
+impl Drop for PortListener {
+    fn drop(&mut self) {
+        if let PortAddress::Unix(path) = &self.address {
+            // If it stays, the next start removes it.
+            let _stays = fs::remove_file(path);
+        }
+    }
+}
+
+fn listening(socket: Socket) -> io::Result<Socket> {
+    socket.set_nonblocking(true)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket)
+}
+
+/// Removes the socket that a killed node has left. Other files stay, and so does a socket at which somebody listens.
+fn remove_if_abandoned(path: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
+        return Ok(());
+    }
+    let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    probe.set_nonblocking(true)?;
+    match probe.connect(&SockAddr::unix(path)?) {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),
+        _ => Ok(()),
+    }
+}
