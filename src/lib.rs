@@ -17,6 +17,8 @@
 //! - [`ports`]: what the ports for an application's own processes share: sockets, limits, passwords, metrics.
 //! - [`outbox_table`]: publishes what applications write into a table of PostgreSQL.
 //! - [`data_dir`]: the folder in which a node keeps what it holds while all nodes are down.
+//! - [`bus`]: messages between the processes of applications, on all nodes.
+//! - `line`: brings words to another node once and in their order, for the bus and for GatewayWorker.
 //! - [`hooks`]: how the gateway asks a backend about clients.
 //! - [`mailbox`]: the queues between shells and cores.
 //! - [`log`] and [`outlet`]: output that never holds a node up.
@@ -40,6 +42,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod api;
+pub mod bus;
 pub mod cli;
 pub mod config;
 pub mod data_dir;
@@ -49,6 +52,7 @@ pub mod gatewayworker;
 pub mod hooks;
 pub mod intake;
 pub mod latency;
+mod line;
 pub mod linger;
 pub mod log;
 pub mod mailbox;

@@ -1,5 +1,6 @@
 //! The composition root of a node: binds its sockets, connects its parts and stops them again. It
 //! decides nothing.
+mod bus;
 mod certificates;
 mod clock;
 mod credentials;

@@ -93,6 +93,28 @@ rules! {
     EpochInPosition = "epoch-in-position",
     /// If two nodes know the clients of a dead one, one of them has workers told that these are gone.
     OneNodeMourns = "one-node-mourns",
+    /// A line takes a word only once, however often it comes.
+    LineTakesOnce = "line-takes-once",
+    /// A line takes no word before all earlier ones have come.
+    LineHasNoGaps = "line-has-no-gaps",
+    /// The bus sends again what another node hasn't confirmed.
+    BusRepeats = "bus-repeats",
+    /// A subscription is answered only when the living nodes know of it.
+    BusWaitsForAnswers = "bus-waits-for-answers",
+    /// A node that hasn't told yet who listens there gets all messages.
+    BusSendsToUntold = "bus-sends-to-untold",
+    /// A node that has just started keeps its messages for nodes that it doesn't know yet.
+    BusKeepsEarly = "bus-keeps-early",
+    /// Messages wait for a node that is missing for a moment.
+    BusWaitsForMissing = "bus-waits-for-missing",
+    /// If messages for a node were given up, its subscribers are cut off.
+    BusTellsOfGaps = "bus-tells-of-gaps",
+    /// A node that has forgotten the subscriptions of another one asks for them again.
+    BusAsksAgain = "bus-asks-again",
+    /// Subscribers on a node that is missing or doesn't answer aren't counted.
+    BusCountsTheLiving = "bus-counts-the-living",
+    /// Neither publishers nor subscribers wait long for a node that is stuck.
+    BusLeavesTheStuck = "bus-leaves-the-stuck",
     /// A removal from a history covers all that is in the log before it.
     RemovalCoversLog = "removal-covers-log",
     /// A copy doesn't bring back what was removed from a history.

@@ -14,9 +14,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::{Directory, Turn};
 use super::request::{ClientChange, PhpRequest};
+use crate::line::{AGAIN_PAUSE, LineLetter, LineNews, WordLine};
 use crate::protocol::ids::Incarnation;
 
-mod line;
 mod numbers;
 mod promises;
 mod reach;
@@ -24,8 +24,6 @@ mod reach;
 mod tests;
 mod word;
 
-pub(super) use line::Words;
-use line::{AGAIN_PAUSE, Heard, SiblingLine};
 use numbers::Numbers;
 pub(super) use numbers::block_of;
 use promises::Promises;
@@ -52,6 +50,9 @@ impl Tag {
     }
 }
 
+/// The content of a letter to a sibling.
+pub(super) type Words = LineLetter<Word>;
+
 /// Some of the siblings. Most commands are for one client.
 pub(super) type Nodes = SmallVec<[Incarnation; 2]>;
 
@@ -75,7 +76,7 @@ pub(super) struct Siblings {
 
 #[derive(Debug)]
 struct Sibling {
-    line: SiblingLine,
+    line: WordLine<Word>,
     workers: Workers,
     promises: Promises,
 }
@@ -141,7 +142,7 @@ impl Siblings {
         for node in &nodes {
             if !self.others.contains_key(node) {
                 let (workers, promises) = (Workers::default(), Promises::default());
-                let sibling = Sibling { line: SiblingLine::new(0), workers, promises };
+                let sibling = Sibling { line: WordLine::new(0), workers, promises };
                 self.others.insert(*node, sibling);
                 self.tell_all(*node);
             }
@@ -287,7 +288,7 @@ impl Siblings {
     /// Takes a letter.
     pub(super) fn hear(&mut self, from: Incarnation, letter: Words, now: Instant) -> News {
         let Some(sibling) = self.others.get_mut(&from) else { return News::default() };
-        let Heard { words, is_anew, has_forgotten } = sibling.line.hear(letter, now);
+        let LineNews { words, is_anew, has_forgotten } = sibling.line.hear(letter, now);
         let answered = sibling.line.answered();
         let mut news = News { is_anew: is_anew || has_forgotten, ..News::default() };
         if is_anew {

@@ -43,6 +43,8 @@ pub struct MembershipConfig {
     pub partition: Partition,
     /// The address at which PHP workers of GatewayWorker reach this node, if it serves them.
     pub gatewayworker: Option<SocketAddrV4>,
+    /// `HOST:PORT` at which clients of Redis reach this node, if it serves them.
+    pub redis: Option<String>,
     /// Whether this node begins by looking for newer data than its own: as [`facts::MemberState::Recovering`].
     pub recovers: bool,
     /// How soon a silent node is taken as dead.
@@ -98,6 +100,7 @@ impl MembershipConfig {
             weight: 1,
             partition: Partition::default(),
             gatewayworker: None,
+            redis: None,
             recovers: false,
             detector: Detector::default(),
             resolver: system_resolver(),
@@ -132,6 +135,7 @@ impl MembershipConfig {
             weight: self.weight,
             room: Headroom::Enough,
             gatewayworker: self.gatewayworker,
+            redis: self.redis.clone(),
             gateways: Vec::new(),
         }
     }

@@ -14,6 +14,8 @@ use crate::protocol::ids::Incarnation;
 
 /// Longest client URL in bytes: it travels to every node.
 pub const URL_BYTES_MAX: usize = 256;
+/// Longest `HOST:PORT` in bytes: the longest name of DNS, and a port.
+const ADDRESS_BYTES_MAX: usize = 260;
 /// Greatest weight. A node then has 64 × 256 entries on the ring; a larger ring would take long to compute.
 pub const WEIGHT_MAX: u16 = 64;
 /// Maximum number of entries in a member's list of links, and in its list of nodes that it waits
@@ -86,6 +88,8 @@ pub struct MemberFacts {
     pub room: Headroom,
     /// The address at which PHP workers of GatewayWorker reach it, if it serves them.
     pub gatewayworker: Option<SocketAddrV4>,
+    /// `HOST:PORT` at which clients of Redis reach it, if it serves them.
+    pub redis: Option<String>,
     /// The gateways in PHP that are registered at it.
     pub gateways: Vec<SocketAddrV4>,
 }
@@ -151,6 +155,7 @@ pub(super) const STABLE: &str = "stable";
 /// Key of the room in gossip.
 pub(super) const ROOM: &str = "room";
 const GATEWAYWORKER: &str = "gatewayworker";
+const REDIS: &str = "redis";
 /// Key of the gateways in PHP in gossip.
 pub(super) const GATEWAYS: &str = "gateways";
 
@@ -182,6 +187,9 @@ impl MemberFacts {
         }
         if let Some(address) = self.gatewayworker {
             pairs.push((GATEWAYWORKER, address.to_string()));
+        }
+        if let Some(address) = &self.redis {
+            pairs.push((REDIS, address.clone()));
         }
         if !self.gateways.is_empty() {
             pairs.push((GATEWAYS, gateways_text(&self.gateways)));
@@ -260,6 +268,7 @@ impl MemberFacts {
             room: value_of(ROOM).map_or(Headroom::Enough, read_room),
             // Workers can't be told any other address.
             gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
+            redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),
             gateways: read_gateways(value_of(GATEWAYS).unwrap_or("")),
         })
     }
@@ -370,6 +379,7 @@ mod tests {
             weight: 3,
             room: Headroom::Enough,
             gatewayworker: None,
+            redis: None,
             gateways: vec![],
         }
     }
@@ -402,7 +412,7 @@ mod tests {
     #[test]
     fn workers_of_php_are_told_where_the_member_is() {
         let gatewayworker = Some("10.0.0.1:1236".parse().expect("an address"));
-        let facts = MemberFacts { gatewayworker, ..facts() };
+        let facts = MemberFacts { gatewayworker, redis: Some("n1:6379".into()), ..facts() };
         let mut pairs: BTreeMap<_, _> = facts.to_pairs().into_iter().collect();
         assert_eq!(read(&pairs), Ok(facts));
         pairs.insert(GATEWAYWORKER.to_owned(), "from the future".to_owned());

@@ -8,6 +8,7 @@ use crate::memory::Headroom;
 use crate::ownership::view::{Member, NameHash, View};
 use crate::protocol::contact::Target;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
+use crate::protocol::link::PROTOCOL_OF_VALUES;
 
 /// A live node of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,6 +25,11 @@ impl LiveMember {
     /// The member in the form that views hold.
     pub fn member(&self) -> Member {
         Member { id: self.id.clone(), weight: self.facts.weight }
+    }
+
+    /// Whether its version knows neither values nor queues nor messages between processes.
+    pub fn is_older(&self) -> bool {
+        self.facts.protocol < u32::from(PROTOCOL_OF_VALUES)
     }
 
     /// Whether it doesn't join any more.

@@ -41,6 +41,7 @@ pub(crate) fn live_member(name: &str, incarnation: u128) -> LiveMember {
             weight: 1,
             room: Headroom::Enough,
             gatewayworker: None,
+            redis: None,
             gateways: vec![],
         },
     }

@@ -37,6 +37,8 @@ pub(super) struct Me {
     pub(super) gatewayworker: Option<SocketAddrV4>,
     /// The shortcuts for that.
     pub(super) wanted: Option<WantedShortcuts>,
+    /// `HOST:PORT` at which clients of Redis reach it, if it serves them.
+    pub(super) redis: Option<String>,
     /// Whether it has data of an earlier start.
     pub(super) recovers: bool,
 }
@@ -82,6 +84,7 @@ pub(super) fn join(
     membership.weight = config.weight;
     membership.partition = config.partition;
     membership.gatewayworker = me.gatewayworker;
+    membership.redis = me.redis;
     membership.recovers = me.recovers;
     membership.detector.gossip_interval = config.gossip_interval;
     membership.tasks = tasks.by.clone();
@@ -92,6 +95,7 @@ pub(super) fn join(
         None => mpsc::channel(1).1,
     };
     let membership = Membership::start(membership, outgoing, incoming, linked_in, findings)?;
+    super::bus::connect(&ground.bus, &peers, &membership, tasks);
     Ok((Some((peers, membership)), events_in))
 }
 

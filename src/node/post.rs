@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::bus::Bus;
 use crate::gateway::{Courier, Letter, Letterbox};
 use crate::gatewayworker::{Mail, Mailbox};
 use crate::ownership::outlook::Outlook;
@@ -29,6 +30,8 @@ pub(super) struct Letterboxes {
     pub(super) gateway: Letterbox,
     /// `None` if this node serves no applications of GatewayWorker.
     pub(super) gatewayworker: Option<Mailbox>,
+    /// For messages between processes.
+    pub(super) bus: Bus,
 }
 
 /// See the module.

@@ -26,6 +26,7 @@ use super::traces;
 use super::{Node, fatal};
 use crate::api::admin::{Caller, page_router};
 use crate::api::{Api, ApiMetrics, NodeFacts, admin_router, client_router};
+use crate::bus::{Bus, BusMetrics};
 use crate::config::Config;
 use crate::data_dir::health::HealthMetrics;
 use crate::data_dir::lived::Lived;
@@ -74,6 +75,8 @@ pub(super) struct Ground {
     pub(super) clocks: Clocks,
     pub(super) memory: Memory,
     pub(super) core: CoreSender,
+    /// Carries messages between processes.
+    pub(super) bus: Bus,
     /// Takes what links bring that isn't for the cores.
     pub(super) news: mpsc::Sender<LinkNews>,
     pub(super) status: Arc<ArcSwap<CoreStatus>>,
@@ -100,11 +103,13 @@ pub(super) async fn start<L: Listener>(
     if let Some(sending) = spans {
         tasks.part("traces", sending);
     }
+    let memory = Memory::of_process(config.memory_max.map(|size| size.0));
     let ground = Ground {
         id,
         client_url: client_url(&config, bound, mesh.as_ref()),
         clocks,
-        memory: Memory::of_process(config.memory_max.map(|size| size.0)),
+        bus: if mesh.is_some() { Bus::in_mesh(memory.clone()) } else { Bus::alone(memory.clone()) },
+        memory,
         core,
         news,
         status: Arc::default(),
@@ -131,6 +136,7 @@ pub(super) async fn start<L: Listener>(
     let me = Me {
         gatewayworker: site.as_ref().map(GatewayWorkerSetup::address),
         wanted,
+        redis: None,
         recovers: left.as_ref().is_some_and(|left| !left.kept.is_empty()),
     };
     let (joined, peer_events) = join(&ground, me, mesh, &mut tasks)?;
@@ -148,7 +154,8 @@ pub(super) async fn start<L: Listener>(
     let health = data.as_ref().map(|data| data.health.clone());
     let facts = LocalFacts::new(&ground, others, inspections.clone(), health, self_check.clone());
     let facts = Arc::new(facts);
-    let (metrics, hook_stats) = register(&facts, certificate.as_ref(), data.as_deref())?;
+    let (metrics, hook_stats) =
+        register(&facts, &ground.bus, certificate.as_ref(), data.as_deref())?;
     if let Some(certificate) = &certificate {
         let renewed = clients::renew(config.client.tls.clone(), certificate.clone());
         tasks.part("certificate of clients", renewed);
@@ -215,6 +222,7 @@ pub(super) async fn start<L: Listener>(
     let letterboxes = Letterboxes {
         gateway: node.gateway.letterbox(),
         gatewayworker: node.gatewayworker.as_ref().map(GatewayWorker::mailbox),
+        bus: ground.bus.clone(),
     };
     let heard = hear(news_in, facts, inspections, (post, letterboxes), failures);
     node.tasks.part("news of links", heard);
@@ -273,10 +281,12 @@ fn run_cores(
 /// Registers the metrics of parts that count by themselves.
 fn register(
     facts: &LocalFacts,
+    bus: &Bus,
     certificate: Option<&Arc<Certificate>>,
     data: Option<&Data>,
 ) -> anyhow::Result<(ApiMetrics, HookStats)> {
     let mut registry = facts.registry_mut()?;
+    registry.register_collector(Box::new(BusMetrics(bus.clone())));
     if let Some(certificate) = certificate {
         registry.register_collector(Box::new(SecondsLeft(certificate.clone())));
     }
@@ -402,6 +412,7 @@ async fn hear(
                         mailbox(from, letter);
                     }
                 }
+                PeerFrame::Bus { letter } => letterboxes.bus.hear(from, &letter),
                 other => debug_assert!(false, "{other:?} is for the cores"),
             },
         }

@@ -24,7 +24,8 @@ use super::user::{Revoked, Stamp, Stamped, Status, UserChange, UserState};
 const FRAMES: &str = concat!(
     include_str!("../../../tests/golden/frames-1.txt"),
     include_str!("../../../tests/golden/frames-2.txt"),
-    include_str!("../../../tests/golden/frames-3.txt")
+    include_str!("../../../tests/golden/frames-3.txt"),
+    include_str!("../../../tests/golden/frames-4.txt")
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/golden/link-frames-1.txt");
 
@@ -485,6 +486,7 @@ fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Carried { number: 13, taken: true },
         PeerFrame::GatewayWorker { letter: Bytes::from_static(b"letter") },
         PeerFrame::Question { number: 14, question: Bytes::from_static(b"\"survey\"") },
+        PeerFrame::Bus { letter: Bytes::from_static(b"letter") },
     ]
 }
 

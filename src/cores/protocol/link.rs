@@ -16,7 +16,7 @@ pub const ALPN: &[u8] = b"orbweb/1";
 /// The oldest version of peer frames that this build speaks.
 pub const PROTOCOL_MIN: u16 = 3;
 /// The newest version of peer frames that this build speaks. Version 3 is that of the released version, and has the
-/// frames in `tests/golden/frames-1.txt` to `frames-3.txt`.
+/// frames in `tests/golden/frames-1.txt` to `frames-3.txt`. Version 4 adds those in `frames-4.txt`.
 ///
 /// To add a frame, or a field to one:
 ///
@@ -30,7 +30,9 @@ pub const PROTOCOL_MIN: u16 = 3;
 /// 4. Check its content in `src/cores/ownership/validate.rs`.
 /// 5. Add a sample to `src/cores/protocol/golden.rs`. The test prints its line for `tests/golden/frames-N.txt`, where N
 ///    is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
-pub const PROTOCOL_MAX: u16 = 3;
+pub const PROTOCOL_MAX: u16 = 4;
+/// The first version with values, queues and messages between processes.
+pub const PROTOCOL_OF_VALUES: u16 = 4;
 /// Longest gossip message: chitchat caps a delta at 65,507 bytes, and a digest of 1,000 nodes adds
 /// 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

@@ -374,6 +374,13 @@ pub enum PeerFrame {
         /// The question in JSON. A node that doesn't know it answers with `null`.
         question: Bytes,
     },
+
+    // Version 4.
+    /// A letter between the buses of two nodes, which carry messages between processes (data lane).
+    Bus {
+        /// The letter. Only the buses read it.
+        letter: Bytes,
+    },
 }
 
 impl PeerFrame {
@@ -387,6 +394,7 @@ impl PeerFrame {
                 | Self::Carry { .. }
                 | Self::Carried { .. }
                 | Self::GatewayWorker { .. }
+                | Self::Bus { .. }
         )
     }
 }

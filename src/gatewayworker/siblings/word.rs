@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Tag;
 use crate::gatewayworker::directory::PhpAnswer;
+use crate::line::LineWord;
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,9 +36,8 @@ pub(in crate::gatewayworker) struct Workers {
     pub(in crate::gatewayworker) leave: bool,
 }
 
-impl Word {
-    /// About how long it is in a letter.
-    pub(super) fn bytes(&self) -> usize {
+impl LineWord for Word {
+    fn bytes(&self) -> usize {
         const HEAD: usize = 16;
         HEAD + match self {
             Self::Blocks { taken, left } => 3 * (taken.len() + left.len()),

@@ -1,12 +1,12 @@
 //! The line to another node. Letters may get lost on the way or come twice. The words in them arrive once and in their
-//! order, as long as both nodes know each other.
+//! order, as long as both nodes know each other. The caller brings the words and the time, and sends the letters.
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::word::Word;
+use crate::mutant::{Rule, without};
 
 /// About how many bytes of words go into one letter.
 const LETTER_BYTES: usize = 256 * 1024;
@@ -18,18 +18,24 @@ const OWED_BYTES_MAX: usize = 1 << 20;
 /// a message.
 const OWED_PAUSE: Duration = Duration::from_millis(100);
 /// After so long without a confirmation, everything on its way is sent again.
-pub(super) const AGAIN_PAUSE: Duration = Duration::from_millis(300);
+pub(crate) const AGAIN_PAUSE: Duration = Duration::from_millis(300);
+
+/// What a line carries.
+pub(crate) trait LineWord: Clone {
+    /// About how long it is in a letter.
+    fn bytes(&self) -> usize;
+}
 
 /// The content of a letter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::gatewayworker) struct Words {
+pub(crate) struct LineLetter<W> {
     /// The sender's line. A later one has a higher number.
     line: u64,
     /// Counts the letters of the line.
     number: u64,
     /// The number of the first word. The first one of a line has 0.
     first: u64,
-    words: Vec<Word>,
+    words: Vec<W>,
     /// The receiver's line, and how many of its words have come.
     heard: (u64, u64),
     /// How many words the line has, with those behind this letter. What follows from the receiver's words is among them.
@@ -37,11 +43,11 @@ pub(in crate::gatewayworker) struct Words {
 }
 
 /// See the module.
-#[derive(Debug, Default)]
-pub(super) struct SiblingLine {
+#[derive(Debug)]
+pub(crate) struct WordLine<W> {
     number: u64,
     /// The words that the other node hasn't confirmed.
-    waiting: VecDeque<Word>,
+    waiting: VecDeque<W>,
     /// How many came before them.
     confirmed: u64,
     bytes: usize,
@@ -66,67 +72,91 @@ pub(super) struct SiblingLine {
 }
 
 /// The content of a letter that has come.
-#[derive(Debug, Default)]
-pub(super) struct Heard {
-    pub(super) words: Vec<Word>,
+#[derive(Debug)]
+pub(crate) struct LineNews<W> {
+    pub(crate) words: Vec<W>,
     /// Whether the other node has begun a new line, and what it told before is void.
-    pub(super) is_anew: bool,
+    pub(crate) is_anew: bool,
     /// Whether the other node doesn't know any more what it was told.
-    pub(super) has_forgotten: bool,
+    pub(crate) has_forgotten: bool,
 }
 
-impl SiblingLine {
+impl<W: LineWord> WordLine<W> {
     /// `number`: higher than those of all lines before it.
-    pub(super) fn new(number: u64) -> Self {
-        Self { number, ..Self::default() }
+    pub(crate) fn new(number: u64) -> Self {
+        Self {
+            number,
+            waiting: VecDeque::new(),
+            confirmed: 0,
+            bytes: 0,
+            sent: 0,
+            sent_bytes: 0,
+            moved: None,
+            letters: 0,
+            heard: (0, 0),
+            newest: 0,
+            has_told: false,
+            answered: 0,
+            answers: None,
+            owed: None,
+        }
     }
 
     /// Begins a new line to the same node.
-    pub(super) fn renew(&mut self, number: u64) {
+    pub(crate) fn renew(&mut self, number: u64) {
         let Self { heard, newest, has_told, owed, .. } = *self;
         *self = Self { heard, newest, has_told, owed, ..Self::new(number) };
     }
 
     /// Returns the word's number.
-    pub(super) fn push(&mut self, word: Word) -> u64 {
+    pub(crate) fn push(&mut self, word: W) -> u64 {
         self.bytes += word.bytes();
         self.waiting.push_back(word);
         self.confirmed + self.waiting.len() as u64 - 1
     }
 
     /// Bytes of words that the other node hasn't confirmed.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
+    /// Bytes of words that are on their way.
+    pub(crate) fn sent_bytes(&self) -> usize {
+        self.sent_bytes
+    }
+
+    /// Whether all words are confirmed, by both nodes.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.waiting.is_empty() && self.owed.is_none()
+    }
+
     /// How many words the other node has confirmed.
-    #[cfg(test)]
-    pub(super) fn confirmed(&self) -> u64 {
+    pub(crate) fn confirmed(&self) -> u64 {
         self.confirmed
     }
 
     /// Whether the other node has told what it has.
-    pub(super) fn has_told(&self) -> bool {
+    pub(crate) fn has_told(&self) -> bool {
         self.has_told
     }
 
     /// The other node has told all that follows from so many words.
-    pub(super) fn answered(&self) -> u64 {
+    pub(crate) fn answered(&self) -> u64 {
         self.answered
     }
 
     /// Whether the other node hasn't confirmed anything for so long, though it should have.
-    pub(super) fn is_stuck(&self, now: Instant, pause: Duration) -> bool {
+    pub(crate) fn is_stuck(&self, now: Instant, pause: Duration) -> bool {
         self.sent > 0 && self.moved.is_some_and(|moved| now - moved >= pause)
     }
 
     /// Puts into the next letters what the other node hasn't confirmed.
-    pub(super) fn repeat(&mut self) {
+    pub(crate) fn repeat(&mut self) {
         (self.sent, self.sent_bytes) = (0, 0);
     }
 
     /// The next letter; `None` if there is nothing to tell now.
-    pub(super) fn letter(&mut self, now: Instant) -> Option<Words> {
+    pub(crate) fn letter(&mut self, now: Instant) -> Option<LineLetter<W>> {
         let first = self.confirmed + self.sent as u64;
         let (mut words, mut bytes) = (Vec::new(), 0);
         while bytes < LETTER_BYTES
@@ -150,29 +180,34 @@ impl SiblingLine {
         self.letters += 1;
         let (line, number) = (self.number, self.letters);
         let until = self.confirmed + self.waiting.len() as u64;
-        Some(Words { line, number, first, words, heard: self.heard, until })
+        Some(LineLetter { line, number, first, words, heard: self.heard, until })
     }
 
     /// Takes a letter of the other node.
-    pub(super) fn hear(&mut self, letter: Words, now: Instant) -> Heard {
-        let Words { line, number, first, words, heard, until } = letter;
-        let mut news = Heard::default();
+    pub(crate) fn hear(&mut self, letter: LineLetter<W>, now: Instant) -> LineNews<W> {
+        let LineLetter { line, number, first, words, heard, until } = letter;
+        let mut news = LineNews { words: Vec::new(), is_anew: false, has_forgotten: false };
         if line > self.heard.0 && first == 0 {
             news.is_anew = self.heard.0 > 0;
             (self.heard, self.newest) = ((line, 0), 0);
             (self.has_told, self.answers) = (false, None);
         }
         let end = first.saturating_add(words.len() as u64);
-        let bytes = words.iter().map(Word::bytes).sum::<usize>();
+        let bytes = words.iter().map(W::bytes).sum::<usize>();
         if !words.is_empty() || line != self.heard.0 {
             let owed = self.owed.get_or_insert((now, 0));
             owed.1 += bytes;
         }
         // It is late, or something before it got lost and will be sent again.
-        if line != self.heard.0 || first > self.heard.1 || end < self.heard.1 {
+        let has_gap = first > self.heard.1 && !without(Rule::LineHasNoGaps);
+        if line != self.heard.0 || has_gap || end < self.heard.1 {
             return news;
         }
-        let known = (self.heard.1 - first) as usize;
+        let known = if without(Rule::LineTakesOnce) {
+            0
+        } else {
+            self.heard.1.saturating_sub(first) as usize
+        };
         news.words = words.into_iter().skip(known).collect();
         self.heard.1 = end;
         self.has_told |= end >= until;
@@ -221,15 +256,23 @@ mod tests {
 
     use super::*;
 
+    type Word = bytes::Bytes;
+
+    impl LineWord for Word {
+        fn bytes(&self) -> usize {
+            self.len()
+        }
+    }
+
     fn word(number: u64) -> Word {
         // Some are so long that they need letters of their own.
         let length = if number.is_multiple_of(31) { LETTER_BYTES } else { 8 };
         let mut frame = number.to_be_bytes().to_vec();
         frame.resize(length, 0);
-        Word::Command(frame.into())
+        frame.into()
     }
 
-    fn repeat_lost(line: &mut SiblingLine, now: Instant) {
+    fn repeat_lost(line: &mut WordLine<Word>, now: Instant) {
         if line.is_stuck(now, AGAIN_PAUSE) {
             line.repeat();
         }
@@ -240,10 +283,10 @@ mod tests {
         #[test]
         fn words_come_once_and_in_their_order(steps in vec((0..2_usize, 0..7_u8, any::<prop::sample::Index>()), 0..200)) {
             let mut now = Instant::now();
-            let mut lines = [SiblingLine::new(1), SiblingLine::new(1)];
+            let mut lines = [WordLine::new(1), WordLine::new(1)];
             let (mut said, mut heard) = ([0, 0], [vec![], vec![]]);
-            let mut post: [Vec<Words>; 2] = Default::default();
-            let take = |lines: &mut [SiblingLine; 2], heard: &mut [Vec<Word>; 2], to: usize, letter, now| {
+            let mut post: [Vec<LineLetter<Word>>; 2] = Default::default();
+            let take = |lines: &mut [WordLine<Word>; 2], heard: &mut [Vec<Word>; 2], to: usize, letter, now| {
                 let news = lines[to].hear(letter, now);
                 assert!(!news.is_anew && !news.has_forgotten);
                 heard[to].extend(news.words);
@@ -289,7 +332,7 @@ mod tests {
     #[test]
     fn what_follows_from_a_word_may_come_letters_later() {
         let now = Instant::now();
-        let (mut here, mut there) = (SiblingLine::new(1), SiblingLine::new(1));
+        let (mut here, mut there) = (WordLine::new(1), WordLine::new(1));
         here.push(word(1));
         there.push(word(31));
         there.hear(here.letter(now).expect("a word"), now);
@@ -303,14 +346,14 @@ mod tests {
     #[test]
     fn a_node_that_was_forgotten_is_told_so() {
         let now = Instant::now();
-        let (mut here, mut there) = (SiblingLine::new(1), SiblingLine::new(1));
+        let (mut here, mut there) = (WordLine::new(1), WordLine::new(1));
         here.push(word(1));
         let letter = here.letter(now).expect("a word");
         assert_eq!(there.hear(letter, now).words, [word(1)]);
         let confirmation = there.letter(now + OWED_PAUSE).expect("owed");
         assert!(!here.hear(confirmation, now).has_forgotten);
         // The other node takes this one for dead, and then learns that it lives.
-        let mut there = SiblingLine::new(2);
+        let mut there = WordLine::new(2);
         there.push(word(2));
         let news = here.hear(there.letter(now).expect("a word"), now);
         assert!(news.has_forgotten && news.words == [word(2)]);

@@ -1,0 +1,70 @@
+//! Tells Prometheus of the bus.
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+
+use super::Bus;
+
+/// See the module.
+#[derive(Debug)]
+pub struct BusMetrics(pub Bus);
+
+impl Collector for BusMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let state = self.0.state();
+        let (figures, delivered, cut_off) =
+            (state.board.figures(), state.inboxes.delivered, state.inboxes.cut_off);
+        drop(state);
+        let counters = [
+            (
+                "orbweb_bus_published",
+                "messages that processes have published at this node",
+                figures.published,
+            ),
+            (
+                "orbweb_bus_delivered",
+                "messages that were queued for processes at this node",
+                delivered,
+            ),
+            (
+                "orbweb_bus_cut_off",
+                "subscribed processes that were cut off, because they would have missed messages",
+                cut_off,
+            ),
+            (
+                "orbweb_bus_given_up",
+                "how often this node dropped the messages for a node that was stuck or missing",
+                figures.given_up,
+            ),
+        ];
+        for (name, help, value) in counters {
+            let counter = ConstCounter::new(value);
+            counter.encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                counter.metric_type(),
+            )?)?;
+        }
+        let gauges = [
+            (
+                "orbweb_bus_subscriptions",
+                "subscriptions of processes at this node",
+                figures.subscriptions,
+            ),
+            (
+                "orbweb_bus_waiting_bytes",
+                "messages of processes that other nodes haven't confirmed",
+                figures.waiting_bytes,
+            ),
+        ];
+        for (name, help, value) in gauges {
+            let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
+        }
+        Ok(())
+    }
+}

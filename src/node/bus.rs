@@ -1,0 +1,49 @@
+//! Connects the bus with the other nodes: tells it who they are, and carries its letters.
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::started::Started;
+use crate::bus::{Bus, BusMembers};
+use crate::membership::snapshot::LiveMember;
+use crate::membership::{Membership, Snapshot};
+use crate::peers::Peers;
+use crate::protocol::peer::{Lane, PeerFrame};
+
+pub(super) fn connect(bus: &Bus, peers: &Peers, membership: &Membership, tasks: &mut Started) {
+    tasks.part("members of the bus", follow(bus.clone(), membership.snapshots()));
+    let peers = peers.clone();
+    // A letter that doesn't leave is written again, like one that gets lost.
+    let send = move |to, letter| {
+        if let Err(error) = peers.send(&[to], Lane::Data, &PeerFrame::Bus { letter }) {
+            tracing::error!(%error, "frame.not_encoded");
+        }
+    };
+    tasks.part("letters of the bus", bus.clone().send_letters(send));
+}
+
+async fn follow(bus: Bus, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
+    let mut told = None;
+    loop {
+        let members = members(&snapshots.borrow_and_update());
+        if told.as_ref() != Some(&members) {
+            bus.set_members(&members);
+            told = Some(members);
+        }
+        if snapshots.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Nodes of older versions have no bus, and would close the link at its letters.
+fn members(snapshot: &Snapshot) -> BusMembers {
+    let has_bus = |member: &&Arc<LiveMember>| member.id != snapshot.me && !member.is_older();
+    let others = snapshot.members.iter().filter(has_bus).map(|member| member.id.incarnation);
+    let is_older = snapshot.me().is_some_and(LiveMember::is_older);
+    let has_found_them = snapshot.members.len() > 1 || !snapshot.seeded;
+    BusMembers {
+        others: others.filter(|_| !is_older).collect(),
+        are_all: has_found_them && !snapshot.is_partial(),
+    }
+}
