@@ -11,6 +11,8 @@ from pathlib import Path
 
 # How names of files begin that hold a licence or a notice.
 KINDS = ("license", "licence", "copying", "copyright", "notice", "unlicense")
+# Packages that only the build needs, but whose C sources become part of the binary.
+COMPILED_IN = ("lua-src",)
 
 
 def metadata(target: str) -> dict:
@@ -46,7 +48,8 @@ def main(target: str) -> None:
     packages = {package["id"]: package for package in everything["packages"]}
     root = next(id_ for id_, package in packages.items() if package["name"] == "orbweb")
     users = defaultdict(list)
-    for id_ in linked(everything["resolve"], root):
+    compiled_in = {id_ for id_, package in packages.items() if package["name"] in COMPILED_IN}
+    for id_ in linked(everything["resolve"], root) | compiled_in:
         package = packages[id_]
         if package["source"]:
             text = "\n\n".join(notices(package)) or f"{package['license']}, by {', '.join(package['authors'])}"

@@ -1,6 +1,6 @@
 // Lets the shipped binary start on glibc 2.28 (2018), though `.ci/dist` links it with the one of the machine.
 //
-// A binary needs the version of glibc in which the newest of its functions changed. The functions that Rust and
+// A binary needs the version of glibc in which the newest of its functions changed. The functions that Rust, Lua and
 // the allocator use have been moved or extended since 2.28, but the old versions are still there for old programs.
 // Each function here takes the place of glibc's newest version, and calls the old one or the kernel.
 #define _GNU_SOURCE
@@ -18,7 +18,13 @@
           ".type " #function ", @function\n"                \
           #function ": jmp older_" #function "@PLT")
 
+OLDER(dlclose, "GLIBC_2.2.5");
+OLDER(dlerror, "GLIBC_2.2.5");
+OLDER(dlopen, "GLIBC_2.2.5");
 OLDER(dlsym, "GLIBC_2.2.5");
+OLDER(exp, "GLIBC_2.2.5");
+OLDER(fmod, "GLIBC_2.2.5");
+OLDER(log, "GLIBC_2.2.5");
 OLDER(pow, "GLIBC_2.2.5");
 OLDER(pthread_attr_getguardsize, "GLIBC_2.2.5");
 OLDER(pthread_attr_getstack, "GLIBC_2.2.5");
