@@ -23,6 +23,7 @@ use crate::protocol::ids::Incarnation;
 use crate::protocol::message::Recover;
 use crate::protocol::peer::{PeerFrame, Query};
 use crate::protocol::time::Millis;
+use crate::protocol::value::ValueQuery;
 use crate::traces::Tracer;
 
 /// Events taken from a queue at once; their actions are carried out before the next are taken.
@@ -387,6 +388,7 @@ fn is_long(frame: &PeerFrame) -> bool {
     match query {
         Query::History(_) | Query::Presence | Query::Resume(_) => true,
         Query::Subscribe { recover, .. } => *recover != Recover::No,
+        Query::Values(query) => matches!(query, ValueQuery::List { .. }),
         Query::PresenceStats
         | Query::User
         | Query::Attributes(_)

@@ -20,6 +20,7 @@
 //! - [`bus`]: messages between the processes of applications, on all nodes.
 //! - `line`: brings words to another node once and in their order, for the bus and for GatewayWorker.
 //! - [`hooks`]: how the gateway asks a backend about clients.
+//! - [`store`]: the values and queues of the cluster, for shells.
 //! - [`mailbox`]: the queues between shells and cores.
 //! - [`log`] and [`outlet`]: output that never holds a node up.
 //! - [`plain`]: words of others, so that they can neither command a terminal nor begin a line of the log.
@@ -64,6 +65,7 @@ pub mod outlet;
 pub mod plain;
 pub mod ports;
 pub mod pusher;
+pub mod store;
 pub mod traces;
 pub mod trust;
 pub mod upkeep;

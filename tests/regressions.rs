@@ -98,6 +98,7 @@ impl Mesh {
         let view = View::new(nodes.iter().map(|node| Member { id: id(*node), weight: 1 }));
         let placement = Arc::new(Placement::compute(&view, SLOTS));
         let outlook = Outlook {
+            has_older_nodes: false,
             planned: placement.clone(),
             placement,
             joining: vec![],

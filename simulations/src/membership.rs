@@ -73,6 +73,7 @@ pub(crate) fn outlook(seen: &[Seen], slots: u16, serving: Serving) -> Arc<Outloo
     let joining: Vec<Member> = of(State::Joining).map(member).collect();
     let planned = View::new(view.members().iter().cloned().chain(joining.iter().cloned()));
     Arc::new(Outlook {
+        has_older_nodes: false,
         placement: placement(&view, slots),
         planned: placement(&planned, slots),
         joining,

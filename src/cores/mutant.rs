@@ -137,6 +137,22 @@ rules! {
     LatestInterest = "latest-interest",
     /// Bytes that are cut off a file after a failed write don't come back with a power loss.
     CutsLast = "cuts-last",
+    /// If a value was changed twice, the change with the later stamp counts.
+    LaterValue = "later-value",
+    /// An operation on values that comes again gets its first reply, and doesn't run again.
+    FirstReply = "first-reply",
+    /// A reply counts only while no later owner has worked on the values without it.
+    RepliesOfLastOwner = "replies-of-last-owner",
+    /// An owner that answers an operation of an earlier one gives the keys its own stamp.
+    ReplyRestamps = "reply-restamps",
+    /// An owner shows a value only once it is committed.
+    ValuesShownCommitted = "values-shown-committed",
+    /// An owner serves no values while all holders of some may be missing.
+    NoValuesWhileLacking = "no-values-while-lacking",
+    /// A transaction runs only if its guards hold.
+    GuardsHold = "guards-hold",
+    /// A job stays in its queue until its taker confirms it.
+    JobsAreLent = "jobs-are-lent",
 }
 
 /// Whether a rule is switched off.

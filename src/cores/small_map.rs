@@ -24,11 +24,16 @@ enum Entries<K, V> {
 
 impl<K, V> Default for SmallMap<K, V> {
     fn default() -> Self {
-        Self(Entries::Few(Vec::new()))
+        Self::new()
     }
 }
 
 impl<K, V> SmallMap<K, V> {
+    /// An empty one.
+    pub const fn new() -> Self {
+        Self(Entries::Few(Vec::new()))
+    }
+
     /// How many entries there are.
     pub fn len(&self) -> usize {
         match &self.0 {

@@ -71,6 +71,7 @@ pub fn outlook(
         },
     );
     Outlook {
+        has_older_nodes: false,
         placement: cache.placement(view, slots),
         planned: cache.placement(&planned, slots),
         view: view.clone(),

@@ -101,6 +101,7 @@ impl NodeMetrics {
         }
         add("memory", "streams", true, cores.held.streams);
         add("memory", "users", true, cores.held.users);
+        add("memory", "values", true, cores.held.values);
         add("memory", "presence", true, cores.held.presence);
         add("memory", "short", true, self.memory.is_short().into());
         add("memory", "refused", false, cores.counts.no_memory);

@@ -177,5 +177,14 @@ fn alone(id: &NodeId, config: &Config) -> Outlook {
     let serving = if config.copies > 1 { Serving::Standalone } else { Serving::Full };
     let live = [id.incarnation].into();
     let copies = config.copies;
-    Outlook { view, placement, planned, joining: vec![], live, copies, serving }
+    Outlook {
+        view,
+        placement,
+        planned,
+        joining: vec![],
+        live,
+        copies,
+        serving,
+        has_older_nodes: false,
+    }
 }

@@ -22,6 +22,7 @@ use crate::protocol::peer::{
     Act, Answer, Body, Found, Order, PeerFrame, Query, Selection, SlotRange, Subscribed,
 };
 use crate::protocol::user::Revoked;
+use crate::protocol::value::{ValueAnswer, ValueReply};
 
 /// A shard of the gateway; the API has one of its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -110,10 +111,10 @@ pub enum Ask {
         /// The connection.
         client: ClientId,
     },
-    /// Publish, or change the record of the user whose inbox the channel is, or remove the channel's history. Answered by
-    /// [`Reply::Published`] or [`Reply::Changed`].
+    /// Publish, or change the record of the user whose inbox the channel is, or remove the channel's history, or change
+    /// values. Answered by [`Reply::Published`], [`Reply::Changed`] or [`Reply::Values`].
     Operation(Body),
-    /// Ask the owner something that changes nothing. Answered by [`Reply::Read`].
+    /// Ask the owner something that changes nothing. Answered by [`Reply::Read`] or [`Reply::Value`].
     Read(Query),
     /// Publish to a channel without history. Answered by [`Reply::Published`] when the owner has taken the
     /// publication. Later publications, at any node, then come behind it.
@@ -157,6 +158,10 @@ pub enum Reply {
         /// Nodes that hold the change.
         copies: u8,
     },
+    /// The owner's reply to a change of values.
+    Values(ValueReply),
+    /// The owner's answer to a question about values.
+    Value(ValueAnswer),
     /// A user's connections follow its record.
     Heeded,
     /// An order was carried out.
@@ -176,6 +181,7 @@ impl From<Answer> for Reply {
             Answer::Subscribed(subscribed) => Self::Subscribed(subscribed),
             Answer::Taken => Self::Published { position: None, copies: 0 },
             Answer::Failed(code) => Self::Failed(code),
+            Answer::Value(answer) => Self::Value(answer),
             answer => Self::Read(answer.into()),
         }
     }

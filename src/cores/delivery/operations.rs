@@ -7,7 +7,7 @@ use crate::mutant::{Rule, without};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Body, Operation};
-use crate::protocol::time::Millis;
+use crate::protocol::time::{GIVEN_UP_MS, Millis};
 
 /// Operations of this node's clients that may wait for owners, over all slots.
 pub const OPERATIONS_MAX: usize = 65_536;
@@ -15,9 +15,8 @@ pub const OPERATIONS_MAX: usize = 65_536;
 pub const SLOT_OPERATIONS_MAX: usize = 8_192;
 /// Payload bytes that may wait for owners.
 pub const OPERATION_BYTES_MAX: usize = 128 << 20;
-/// How long an operation may wait. Then it is given up and its client told that it may try again, before SDKs
-/// stop waiting after 5 s.
-pub const OPERATION_MS: u64 = 4_500;
+/// How long an operation may wait.
+pub const OPERATION_MS: u64 = GIVEN_UP_MS;
 /// First pause before an unanswered operation is sent again; it doubles.
 pub const RETRY_MS: u64 = 250;
 
@@ -111,7 +110,7 @@ impl Operations {
         }
         (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
         if queue.pending.is_empty() {
-            (queue.sent, queue.retry_ms) = (now, RETRY_MS);
+            (queue.sent, queue.retry_ms, queue.owner) = (now, RETRY_MS, None);
         }
         self.waiting.insert(slot);
         queue.last += 1;
@@ -153,6 +152,9 @@ impl Operations {
                 queue.last += 1;
                 pending.number = queue.last;
             }
+        }
+        if changed {
+            queue.pending.iter_mut().for_each(|pending| pending.body.note_moved());
         }
         let lowest = queue.pending.front().map_or(queue.last + 1, |first| first.number);
         let highest = queue.pending.back().map_or(0, |last| last.number);

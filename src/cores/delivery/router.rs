@@ -72,7 +72,11 @@ impl Router {
     pub fn handle_request(&mut self, request: Request, context: &mut Context<'_>) {
         let Request { id, channel, options, ask } = request;
         let (subscriptions, questions) = (&mut self.subscriptions, &mut self.questions);
-        let to = Destination { slot: context.slot(&channel), channel, options };
+        let slot = match context.slot_for(&channel, &ask) {
+            Ok(slot) => slot,
+            Err(code) => return context.fail(id, code),
+        };
+        let to = Destination { slot, channel, options };
         match ask {
             Ask::Unsubscribe { client } => {
                 subscriptions.unsubscribe(to.slot, to.channel, client, questions, context);
@@ -83,11 +87,14 @@ impl Router {
                 let query = Query::Subscribe { info, recover };
                 subscriptions.subscribe(id, client, to, query, questions, context);
             }
+            Ask::Read(query @ Query::Values(_)) => {
+                questions.ask_for(id, to, query, Purpose::Reply(id), context);
+            }
             Ask::Read(query) => self.reads.read(id, to, query, questions, context),
             Ask::Fanout(message) => {
                 // The owner answers when it has taken the publication. The router sends it again only if an owner has
                 // said that it didn't take it.
-                questions.ask_for(id, to, Query::Fanout(message), Purpose::Publish(id), context);
+                questions.ask_for(id, to, Query::Fanout(message), Purpose::Reply(id), context);
             }
             Ask::Heed(channel) => {
                 let purpose = Purpose::Heed { request: id, channel };

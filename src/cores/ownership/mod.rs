@@ -10,7 +10,7 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | `data` | streams and records of users: what a node holds of one slot |
+//! | `data` | streams, records of users, and values: what a node holds of one slot |
 //! | `cluster` | who is in the cluster, who has gone, and where slots belong |
 //! | `slot` | one slot (`state.rs`): the promise, this node's role, the data, and how far others have it. An owner's log, a follower's notes and the like are a part of the role, so they are gone when the role ends. A slot decides by itself. With each event, it gets the things that it shares with others (`host.rs`) |
 //! | `across` | procedures that span slots: claims, pulls, promises |
@@ -55,6 +55,10 @@
 //! after a change, nodes may go by different numbers. An acknowledgement then has at least as many copies as the lesser
 //! number says.
 //!
+//! **Values.** The owner runs a request on a slot's values (`slot/values/running.rs`), and logs the result together with the
+//! reply (`slot/values.rs`). So the next owner can give a request that comes again its first reply
+//! (`data/values/replies.rs`). Jobs are values, too, and the owner knows the free workers (`slot/values/workers.rs`).
+//!
 //! **Backend.** The owner knows which users are online, which channels have subscribers (`slot/attendance.rs`), and which
 //! connections a user has (`slot/connections.rs`). If the operator's backend wants to know it, each change makes an event on
 //! all nodes that hold the slot, and so does each publication (`data/holding/events.rs`). The owner tells the event, and
@@ -94,7 +98,7 @@ pub mod validate;
 
 pub use across::{copies, disk, pull, replay, restore, telling};
 pub use cluster::{outlook, placement, serving, view};
-pub use data::{holding, stream, user};
+pub use data::{holding, stream, user, values};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
 pub use slot::{attendance, audience, counts, headroom, journal, out, parked, replication};
 

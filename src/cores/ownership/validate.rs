@@ -1,5 +1,7 @@
 //! Checks the frames of peers before the cores take them. Peers are authenticated, but may be faulty or of
 //! another version: nothing that they send may cause unbounded work or an overflow.
+mod values;
+
 use thiserror::Error;
 
 use crate::ownership::data::holding::{EVENT_EPOCHS_MAX, EVENTS_MAX, REMOVED_NAMES_MAX};
@@ -7,9 +9,9 @@ use crate::ownership::data::stream::{LINEAGE_LEN_MAX, SIDE_NAMES_MAX, SIDES_MAX}
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Position, Slot};
 use crate::protocol::peer::{
-    Body, Change, ClaimAnswer, EntryCopy, EventsCopy, Operation, PastEvents, PeerFrame, RangeTerm,
-    RareCopy, Removal, Side, SideEpoch, SideName, SidesCopy, SlotCopy, SlotEpoch, StreamCopy,
-    TakenEpoch,
+    Body, Change, ClaimAnswer, EntryCopy, EventsCopy, Operation, PastEvents, PeerFrame, Query,
+    RangeTerm, RareCopy, Removal, Side, SideEpoch, SideName, SidesCopy, SlotCopy, SlotEpoch,
+    StreamCopy, TakenEpoch,
 };
 use crate::protocol::user::{Field, Stamp, Stamped, UserChange};
 
@@ -39,6 +41,9 @@ pub enum Invalid {
     /// A user's record for a channel that isn't an inbox, or a part of a record over its limit.
     #[error("a user's record is out of bounds")]
     User,
+    /// A value or a transaction over its limit.
+    #[error("a value is out of bounds")]
+    Value,
     /// Parts of a stream that contradict each other.
     #[error("a copy of a stream contradicts itself")]
     Copy,
@@ -61,7 +66,10 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), Invalid> {
             body,
             ..
         }) => {
-            place(*slot, channel)?;
+            match body {
+                Body::Values(operation) => values::request(&operation.request, *slot, slots)?,
+                _ => place(*slot, channel)?,
+            }
             if let Body::User(change) = body {
                 of_user(channel, change)?;
                 // Only the owner sets these, because it sees who is connected.
@@ -72,8 +80,13 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), Invalid> {
             ensure(known(*epoch), Invalid::Count)?;
             sane(*options)
         }
-        PeerFrame::Ask { slot, epoch, channel, options, .. } => {
-            place(*slot, channel)?;
+        PeerFrame::Ask { slot, epoch, channel, options, query, .. } => {
+            match query {
+                Query::Values(query) => {
+                    ensure(query.slot(slots) == *slot && slot.0 < slots, Invalid::Slot)?
+                }
+                _ => place(*slot, channel)?,
+            }
             ensure(known(*epoch), Invalid::Count)?;
             sane(*options)
         }
@@ -159,7 +172,8 @@ fn whole(copy: &SlotCopy, slots: u16) -> Result<(), Invalid> {
         ensure(stream.channel.slot(slots) == copy.slot, Invalid::Slot)?;
         consistent(stream)
     })?;
-    let Some(RareCopy { removed, events }) = copy.rare.as_deref() else { return Ok(()) };
+    let Some(RareCopy { removed, events, values }) = copy.rare.as_deref() else { return Ok(()) };
+    values.iter().try_for_each(|values| values::copy(values, copy.slot, slots))?;
     if let Some(EventsCopy { waiting, past }) = events {
         ensure(waiting.len() <= EVENTS_MAX, Invalid::Copy)?;
         waiting.iter().try_for_each(|event| {
@@ -215,6 +229,10 @@ fn sound(change: &Change, slot: Slot, slots: u16) -> Result<(), Invalid> {
         Change::Told { subject, past } => {
             few(past)?;
             subject
+        }
+        Change::Values { change, .. } => return values::copy(change, slot, slots),
+        Change::ForgetValues { keys } => {
+            return ensure(keys.iter().all(|it| it.key.slot(slots) == slot), Invalid::Slot);
         }
         Change::Key { channel, operation, .. } => {
             ensure(operation.number < COUNT_MAX, Invalid::Count)?;

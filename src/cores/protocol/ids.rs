@@ -183,7 +183,12 @@ pub struct Slot(pub u16);
 impl Slot {
     /// The slot of a key in a cluster of `slots` slots: `xxh3(key) mod slots`.
     pub fn of(key: &str, slots: u16) -> Self {
-        Self((xxh3_64(key.as_bytes()) % u64::from(slots.max(1))) as u16)
+        Self::of_bytes(key.as_bytes(), slots)
+    }
+
+    /// The same for a key that may be no text.
+    pub fn of_bytes(key: &[u8], slots: u16) -> Self {
+        Self((xxh3_64(key) % u64::from(slots.max(1))) as u16)
     }
 
     /// As an index into a table of all slots.

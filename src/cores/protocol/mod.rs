@@ -15,4 +15,5 @@ pub mod payload;
 pub mod peer;
 pub mod time;
 pub mod user;
+pub mod value;
 pub mod version;

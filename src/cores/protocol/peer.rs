@@ -10,6 +10,7 @@ mod operation;
 mod order;
 mod question;
 mod slots;
+mod value;
 
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ pub use slots::{
     ComparedSlot, HeldCopy, KeptSlot, RangeTerm, SlotDigest, SlotEpoch, SlotRange, SlotTerm,
     SlotTops, StreamTop,
 };
+pub use value::{ForgottenKey, ReplyCopy, ValueCopy, ValuesCopy};
 
 /// Longest frame: an answer full of publications of the greatest length.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;

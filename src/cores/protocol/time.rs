@@ -5,6 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
+/// How long a gateway waits for an owner. Then it gives a request up and tells its client that it may try again, before
+/// SDKs stop waiting after 5 s.
+pub const GIVEN_UP_MS: u64 = 4_500;
 /// How long a request may wait for an owner; its sender has given up by then.
 pub const PARKED_MS: u64 = 5_000;
 

@@ -61,6 +61,7 @@ memory_max: Bytes that the node may use. Not what you expect: set memory_max
 memory_held: Bytes of histories, users' data and presence. Near orbweb_memory_max: publications will be refused
 memory_streams: Bytes of histories. Most of orbweb_memory_max: lower history_size or history_ttl
 memory_users: Bytes of users' attributes and subscriptions. Steady growth: an application never deletes them
+memory_values: Bytes of values and of jobs that wait. Steady growth: an application sets values without an end, or no worker takes its jobs
 memory_presence: Bytes of the clients that presence shows. Much: shorten what tokens say in info
 memory_waiting: Bytes of operations that wait for other nodes. Large for long: some node is slow
 memory_unsent: Bytes that clients haven't read yet. Large: slow clients, or more than the network carries

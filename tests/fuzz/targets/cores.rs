@@ -83,6 +83,7 @@ fn outlook(nodes: &[Incarnation]) -> Outlook {
     let view = View::new(nodes.iter().map(member));
     let placement = Arc::new(Placement::compute(&view, SLOTS));
     Outlook {
+        has_older_nodes: false,
         view,
         planned: placement.clone(),
         placement,

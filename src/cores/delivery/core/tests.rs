@@ -133,7 +133,16 @@ impl Mesh {
             joining.iter().map(|member| member.id.incarnation).chain(nodes.iter().copied());
         let live: BTreeSet<_> = others.collect();
         let copies = self.copies;
-        let outlook = Outlook { view, placement, planned, joining, live, copies, serving };
+        let outlook = Outlook {
+            view,
+            placement,
+            planned,
+            joining,
+            live,
+            copies,
+            serving,
+            has_older_nodes: false,
+        };
         for node in to {
             let mut outlook = outlook.clone();
             outlook.live.insert(*node);

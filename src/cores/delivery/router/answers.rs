@@ -62,7 +62,7 @@ impl Router {
             Purpose::User => {
                 subscriptions.handle_user(number, question.to, answer, questions, context)
             }
-            Purpose::Publish(request) => context.reply(request, answer.into()),
+            Purpose::Reply(request) => context.reply(request, answer.into()),
             Purpose::Heed { request, channel } => {
                 self.heeding.handle_gateways(
                     request,

@@ -1,10 +1,11 @@
 //! All that the parts of the router need beside their own state to handle one event.
-use crate::delivery::event::{Action, Reply, RequestId};
+use crate::delivery::event::{Action, Ask, Reply, RequestId};
 use crate::ownership::out::Out;
 use crate::ownership::owner::Ownership;
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Slot};
+use crate::protocol::peer::{Body, Query};
 use crate::protocol::time::Millis;
 
 /// See the module.
@@ -24,6 +25,24 @@ pub struct Context<'a> {
 impl Context<'_> {
     pub(super) fn slot(&self, channel: &Channel) -> Slot {
         channel.slot(self.slots)
+    }
+
+    /// The slot whose owner gets a request, or the error with which it is refused here.
+    pub(super) fn slot_for(&self, channel: &Channel, ask: &Ask) -> Result<Slot, ErrorCode> {
+        let slot = match ask {
+            Ask::Operation(Body::Values(operation)) => operation.request.slot(self.slots).ok(),
+            Ask::Read(Query::Values(query)) => Some(query.slot(self.slots)),
+            _ => return Ok(self.slot(channel)),
+        };
+        match self.has_older_nodes() {
+            true => Err(ErrorCode::NotAvailable),
+            false => slot.filter(|slot| slot.0 < self.slots).ok_or(ErrorCode::BadRequest),
+        }
+    }
+
+    /// Whether an owner may be unable to read frames about values.
+    pub(super) fn has_older_nodes(&self) -> bool {
+        self.ownership.outlook().has_older_nodes
     }
 
     /// The node to which a slot belongs.

@@ -56,7 +56,9 @@ impl Operations {
     ) {
         let epoch = context.ownership.promised(slot);
         for operation in self.send(slot, part, epoch, owner, context.now) {
-            context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
+            if !(matches!(operation.body, Body::Values(_)) && context.has_older_nodes()) {
+                context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
+            }
         }
     }
 
@@ -71,6 +73,7 @@ impl Operations {
         let reply = match outcome {
             Outcome::Published { position, copies } => Reply::Published { position, copies },
             Outcome::Changed { copies } => Reply::Changed { copies },
+            Outcome::Values(reply) => Reply::Values(reply),
             Outcome::Failed(code) => Reply::Failed(code),
             Outcome::Expected(expected) => {
                 if self.rewind(slot, expected, from, context.now) {

@@ -45,8 +45,8 @@ pub(super) enum Purpose {
     CatchUp,
     /// The answer says what subscribers are told of a user.
     User,
-    /// The answer says that the owner has taken the publication.
-    Publish(RequestId),
+    /// The answer is the reply to this request alone.
+    Reply(RequestId),
     /// The answer names the nodes for which a call about a channel must wait.
     Heed {
         request: RequestId,
@@ -81,7 +81,8 @@ pub(super) struct Question {
 
 impl Question {
     fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
-        if self.asked.is_some() && self.query.is_once() {
+        let is_too_new = matches!(self.query, Query::Values(_)) && context.has_older_nodes();
+        if self.asked.is_some() && self.query.is_once() || is_too_new {
             return;
         }
         (self.asked, self.sent, self.retry_ms) = (Some(owner), context.now, RETRY_MS);

@@ -194,7 +194,16 @@ mod tests {
         let placement = Arc::new(Placement::compute(&view, 1));
         let live = nodes.iter().copied().collect();
         let (planned, serving) = (placement.clone(), Serving::Full);
-        Arc::new(Outlook { view, placement, planned, live, copies: 1, serving, joining: vec![] })
+        Arc::new(Outlook {
+            view,
+            placement,
+            planned,
+            live,
+            copies: 1,
+            serving,
+            joining: vec![],
+            has_older_nodes: false,
+        })
     }
 
     #[test]

@@ -186,7 +186,7 @@ impl OnDisk {
         }
         self.lived_ms += ms;
         if copies > 1 {
-            self.slots.values_mut().for_each(|slot| slot.holding.forget_users_after(ms));
+            self.slots.values_mut().for_each(|slot| slot.holding.forget_after(ms));
         }
     }
 

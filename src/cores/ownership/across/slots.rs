@@ -246,6 +246,7 @@ impl Slots {
                 let [streams, users] = holding.largest_parts();
                 parts.streams += streams as u64;
                 parts.users += users as u64;
+                parts.values += holding.values.bytes() as u64;
                 holding.bytes() as u64
             });
             usage.held = held.sum::<u64>() + parts.presence;

@@ -32,6 +32,8 @@ pub struct Outlook {
     pub copies: u8,
     /// Whether this node may claim and acknowledge, and with how many copies.
     pub serving: Serving,
+    /// Whether a member speaks only version 3 of the frames, which has no values. Requests about them are refused then.
+    pub has_older_nodes: bool,
 }
 
 impl Outlook {

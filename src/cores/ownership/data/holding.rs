@@ -1,6 +1,6 @@
 //! All that a node holds of one slot, as its owner, as a follower, or as a copy that is left over: streams, loose
-//! publications (those without a place in their stream yet), records of users, idempotency keys, and the numbers of
-//! the operations that were applied. `Ownership` has one holding for each slot.
+//! publications (those without a place in their stream yet), records of users, values, idempotency keys, and the
+//! numbers of the operations that were applied. `Ownership` has one holding for each slot.
 mod applied;
 mod changes;
 mod copies;
@@ -20,6 +20,7 @@ use std::sync::Arc;
 use crate::ownership::data::rare::Rare;
 use crate::ownership::data::stream::Stream;
 use crate::ownership::data::user::Record;
+use crate::ownership::data::values::ValueTable;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
 use crate::protocol::message::{Message, OperationId, Publication};
@@ -53,7 +54,9 @@ pub struct Holding {
     users: Weighed<Record>,
     removed: Rare<Removed>,
     events: Rare<Events>,
-    /// The fingerprint of the present content, once somebody has asked for it.
+    /// Values and jobs. They keep their own fingerprint.
+    pub values: Rare<ValueTable>,
+    /// The fingerprint of all the rest, once somebody has asked for it.
     digest: Cell<Option<u64>>,
 }
 
@@ -70,7 +73,7 @@ pub struct Committed {
 
 impl PartialEq for Holding {
     fn eq(&self, other: &Self) -> bool {
-        (self.events == other.events)
+        (&self.events, &self.values) == (&other.events, &other.values)
             && (&self.streams, &self.applied, &self.loose, &self.keys, &self.users, &self.removed)
                 == (
                     &other.streams,
@@ -115,6 +118,7 @@ impl Holding {
         };
         let mut rare = if self.removed.is_bare() { 0 } else { self.removed.bytes() };
         rare += if self.events.is_bare() { 0 } else { self.events.bytes() };
+        rare += if self.values.is_bare() { 0 } else { self.values.bytes() };
         let rows = self.applied.bytes() + self.keys.bytes();
         self.streams.bytes() + self.users.bytes() + rows + loose + rare
     }
@@ -127,7 +131,8 @@ impl Holding {
     /// Whether the counted bytes are right. Slow: for tests and checkers.
     pub fn is_weighed(&self) -> bool {
         let lines = self.streams.iter().all(|(_, stream)| stream.is_weighed());
-        lines && self.streams.is_right() && self.users.is_right() && self.keys.is_weighed()
+        let rare = self.keys.is_weighed() && self.values.is_weighed();
+        lines && self.streams.is_right() && self.users.is_right() && rare
     }
 
     /// How many streams there are.
@@ -155,6 +160,7 @@ impl Holding {
             && self.users.is_empty()
             && self.removed.is_empty()
             && self.events.is_empty()
+            && self.values.is_empty()
     }
 
     /// The last position of each stream, committed or not.
@@ -167,11 +173,12 @@ impl Holding {
         tops.collect()
     }
 
-    /// The highest epoch in the streams of these channels and in the records of these inboxes.
+    /// The highest epoch in the streams of these channels, in the records of these inboxes, and in the values.
     pub fn epoch_of(&self, channels: &[Channel]) -> Option<Epoch> {
         let streams = channels.iter().filter_map(|channel| self.streams.get(channel));
         let users = channels.iter().filter_map(|channel| self.users.get(channel)?.epoch());
-        streams.map(|stream| stream.position().epoch.epoch).chain(users).max()
+        let values = Some(self.values.epoch()).filter(|epoch| *epoch != Epoch::NONE);
+        streams.map(|stream| stream.position().epoch.epoch).chain(users).chain(values).max()
     }
 
     /// Empty streams that no client can resume any more, each with its last position.
@@ -255,9 +262,10 @@ impl Holding {
         }
     }
 
-    /// Notes that everything on the lines and in the records is committed.
+    /// Notes that everything on the lines, in the records and in the values is committed.
     pub fn commit_all(&mut self) {
         self.users.change_all(Record::commit_all);
+        self.values.existing().into_iter().for_each(ValueTable::commit_all);
         self.streams.change_all(|stream| stream.commit(u64::MAX));
         self.drop_removed_from_lines(true);
     }
@@ -290,6 +298,8 @@ impl Holding {
             self.forget_overtaken();
         }
         self.forget_removed(now);
+        self.values.existing().into_iter().for_each(|values| values.expire(now));
+        self.values.tidy();
         let before = self.loose();
         self.loose.retain(|_, loose| {
             loose.retain(|l| l.entry.expires > now);

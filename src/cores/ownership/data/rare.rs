@@ -3,10 +3,11 @@ use std::ops::{Deref, DerefMut};
 
 /// A value that is usually empty. It can always be read. The first change makes room for it.
 #[derive(Clone, Debug)]
-pub(crate) struct Rare<T>(Option<Box<T>>);
+pub struct Rare<T>(Option<Box<T>>);
 
 /// A type that has an empty value.
-pub(crate) trait HasNothing: Default + PartialEq + 'static {
+pub trait HasNothing: Default + PartialEq + 'static {
+    /// The empty value.
     const NOTHING: &'static Self;
 }
 
@@ -18,6 +19,11 @@ impl<T: HasNothing> Rare<T> {
     /// Whether it has no room of its own.
     pub(crate) fn is_bare(&self) -> bool {
         self.0.is_none()
+    }
+
+    /// The value to change it, unless it has no room of its own.
+    pub(crate) fn existing(&mut self) -> Option<&mut T> {
+        self.0.as_deref_mut()
     }
 
     /// Gives its room back if it is empty.

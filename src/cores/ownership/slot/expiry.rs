@@ -1,7 +1,8 @@
-//! Drops what has expired of a slot: publications, idle streams, tombstones of users, and an empty holding. Only the
+//! Drops what has expired of a slot: publications, idle streams, values, tombstones, and an empty holding. Only the
 //! owner decides which streams and tombstones are forgotten, and it tells its followers.
 use super::host::SlotContext;
 use super::state::{Role, SlotState};
+use super::values::OwnedValues;
 use crate::protocol::peer::Change;
 
 impl SlotState {
@@ -25,6 +26,9 @@ impl SlotState {
         if let Some((following, _)) = self.following_mut() {
             following.shrink();
         }
+        if let Some(owned) = self.owner_mut() {
+            owned.workers.take_if(|workers| workers.expire(cx.now));
+        }
         let mine = owns || claims || outlook.is_holder(cx.node.me, self.id);
         let coverage = self.coverage();
         let Some(holding) = self.holding_mut() else { return };
@@ -32,15 +36,19 @@ impl SlotState {
         holding.forget_gateways(|gateway| outlook.lives(gateway));
         let mut dropped = false;
         if mine {
-            holding.touch_users(cx.now);
+            holding.touch(cx.now);
         } else if coverage.is_unneeded(holding.digest()) {
             let before = holding.digest();
-            holding.forget_stale_users(cx.now);
+            holding.forget_stale(cx.now);
             holding.forget_events();
             dropped = holding.digest() != before;
         }
         let empty = holding.is_empty();
         let tombstones = if kept { vec![] } else { holding.idle_users(cx.now) };
+        let idle_values = if kept { vec![] } else { holding.values.idle(cx.now) };
+        if !owns {
+            holding.values.existing().into_iter().for_each(|values| values.forget(&idle_values));
+        }
         let idle = holding.idle(cx.now);
         if dropped {
             cx.node.journal.mark(self.id);
@@ -71,6 +79,7 @@ impl SlotState {
             }
         }
         if let Some(mut owned) = self.owned() {
+            OwnedValues(&mut owned).forget(&idle_values, cx);
             owned.attend_all(cx);
             owned.end_sessions(cx);
         } else if empty {

@@ -11,6 +11,7 @@ use crate::ownership::slot::log::ChangePlace;
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::requests::delivery_frame;
 use crate::ownership::slot::state::SlotState;
+use crate::ownership::slot::values::WaitingValues;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Position, Slot};
 use crate::protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};
@@ -57,7 +58,7 @@ impl Following {
     pub(crate) fn unplaced(&self) -> HashSet<(&Channel, Position)> {
         let places = self.pending.iter().filter_map(|(_, place)| match place {
             ChangePlace::Stream(channel, position) => Some((channel, *position)),
-            ChangePlace::User(..) | ChangePlace::Nowhere(..) => None,
+            ChangePlace::User(..) | ChangePlace::Nowhere(..) | ChangePlace::Values(_) => None,
         });
         places.collect()
     }
@@ -77,6 +78,9 @@ impl Following {
                 ChangePlace::Stream(channel.clone(), entry.publication.position())
             }
             Change::User { user, stamped, .. } => ChangePlace::User(user.clone(), stamped.clone()),
+            Change::Values { change, .. } => {
+                ChangePlace::Values(WaitingValues::new(change.clone()))
+            }
             _ => return,
         };
         self.pending.push_back((self.index, place));
@@ -116,6 +120,10 @@ impl Following {
                 holding.commit_user(user, stamped);
                 false
             }
+            ChangePlace::Values(waiting) => {
+                waiting.commit(holding);
+                false
+            }
             ChangePlace::Nowhere(..) => false,
         });
         let most = self.pending.len().saturating_sub(PENDING_MAX);
@@ -142,10 +150,10 @@ impl Following {
         let (committed, index) = (self.committed, self.index);
         let new = self.pending.iter().filter(|(index, _)| *index > committed);
         let mut places = new.map(|(_, place)| place);
-        // Only the owner knows what to tell of users.
+        // Only the owner knows what to tell of users and values.
         let is_plain = |place: &ChangePlace| match place {
             ChangePlace::Stream(channel, _) => !asks(slot, channel),
-            ChangePlace::User(..) | ChangePlace::Nowhere(..) => false,
+            ChangePlace::User(..) | ChangePlace::Nowhere(..) | ChangePlace::Values(_) => false,
         };
         let before = out.sends.len();
         let mut show = |place: &ChangePlace| {

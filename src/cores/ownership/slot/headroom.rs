@@ -53,7 +53,7 @@ impl Headroom {
 /// The bytes that a node keeps, and how many it may.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Usage {
-    /// Streams, records of users with what is remembered with them, and the clients that presence shows.
+    /// Streams, values, records of users with what is remembered with them, and the clients that presence shows.
     pub held: u64,
     /// The largest parts of that, counted from time to time.
     pub parts: HeldBytes,
@@ -73,6 +73,8 @@ pub struct HeldBytes {
     pub streams: u64,
     /// Attributes and subscriptions of users.
     pub users: u64,
+    /// Values and jobs.
+    pub values: u64,
     /// Clients that presence shows.
     pub presence: u64,
 }

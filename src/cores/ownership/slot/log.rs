@@ -16,7 +16,7 @@ use crate::protocol::message::OperationId;
 use crate::protocol::peer::Change;
 use crate::small_map::SmallMap;
 pub(crate) use followers::Follower;
-pub(crate) use waiting::{ChangePlace, Results, WaitingChange};
+pub(crate) use waiting::{ChangePlace, DEFERRED_MAX, Results, WaitingChange};
 
 /// Committed changes of a slot that are kept for followers that lag. A follower that lags further pulls a
 /// copy instead.
@@ -208,6 +208,10 @@ pub(crate) fn size_of(change: &Change) -> usize {
         Change::Remove { removal, .. } => (removal.names.len() + 1) * ENTRY_BYTES,
         Change::Told { past, .. } => (past.len() + 1) * ENTRY_BYTES,
         Change::Key { key, .. } => key.len() + ENTRY_BYTES,
+        Change::Values { change, .. } => change.bytes(),
+        Change::ForgetValues { keys } => {
+            keys.iter().map(|it| it.key.name().len() + ENTRY_BYTES).sum()
+        }
         Change::Begin { .. } | Change::Forget { .. } | Change::ForgetUser { .. } => ENTRY_BYTES,
     }
 }

@@ -2,6 +2,7 @@
 use super::host::SlotHost;
 use super::log::{ChangePlace, WaitingChange};
 use super::owned::Owned;
+use super::values::HeldAnswer;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::message::OperationId;
 use crate::protocol::peer::{Outcome, PeerFrame};
@@ -33,6 +34,11 @@ impl Owned {
                         let (channel, message) = (channel.clone(), message.clone());
                         let frame = PeerFrame::Ephemeral { slot, channel, message };
                         node.owed.bounce(*gateway, frame);
+                    }
+                }
+                Some(ChangePlace::Values(waiting)) => {
+                    for HeldAnswer { to, number, .. } in waiting.answers {
+                        node.owed.bounce(to, PeerFrame::NotOwner { number, owner: Some(owner) });
                     }
                 }
                 Some(ChangePlace::Stream(..)) | None => {}

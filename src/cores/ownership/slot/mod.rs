@@ -27,4 +27,5 @@ mod seats;
 pub(crate) mod state;
 pub(crate) mod unsynced;
 mod users;
+mod values;
 mod winning;

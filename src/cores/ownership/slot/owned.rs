@@ -8,6 +8,7 @@ use super::host::SlotHost;
 use super::lease::Lease;
 use super::log::{Log, WaitingChange};
 use super::state::hold;
+use super::values::FreeWorkers;
 use crate::mutant::{Rule, without};
 use crate::ownership::cluster::departures::Missing;
 use crate::ownership::data::holding::Holding;
@@ -34,6 +35,8 @@ pub(crate) struct Owned {
     pub(crate) audience: Option<Box<Audience>>,
     /// Users without a connection, by inbox.
     pub(crate) away: BTreeMap<Channel, Away>,
+    /// The workers that wait for jobs. `None` while there are none.
+    pub(crate) workers: Option<Box<FreeWorkers>>,
 }
 
 impl Owned {
@@ -48,7 +51,16 @@ impl Owned {
             log: None,
             audience: None,
             away: BTreeMap::new(),
+            workers: None,
         }
+    }
+
+    /// The epoch and the index that the next change gets, if the slot is owned under `epoch`.
+    pub(crate) fn peek_index(&self, mut epoch: Epoch) -> (Epoch, u64) {
+        if without(Rule::IncarnationInEpoch) {
+            epoch.owner = Incarnation(0);
+        }
+        (epoch, self.next)
     }
 
     /// Whether the slot was won a moment ago while a node was missing.
@@ -143,11 +155,8 @@ impl OwnedSlot<'_> {
 
     /// Takes the index of the next change, and returns it with the epoch.
     pub(crate) fn next_index(&mut self) -> (Epoch, u64) {
-        let mut epoch = self.epoch;
-        if without(Rule::IncarnationInEpoch) {
-            epoch.owner = Incarnation(0);
-        }
+        let next = self.notes.peek_index(self.epoch);
         self.notes.next += 1;
-        (epoch, self.notes.next - 1)
+        next
     }
 }

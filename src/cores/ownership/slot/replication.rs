@@ -85,10 +85,14 @@ impl OwnedSlot<'_> {
                 self.notes.hand_on(self.id, channel, message, cx.out);
                 Outcome::Published { position: None, copies }
             }
+            Some(ChangePlace::Values(waiting)) => {
+                self.holding_mut().into_iter().for_each(|holding| waiting.commit(holding));
+                waiting.release(cx.out)
+            }
             None => Outcome::Changed { copies },
         };
         for (gateway, number) in results {
-            let frame = PeerFrame::Result { slot: self.id, number, outcome };
+            let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
             cx.out.send(gateway, Lane::Data, frame);
         }
     }

@@ -16,7 +16,8 @@ use crate::mutant::{Rule, without};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Position, Slot};
 use crate::protocol::message::{Message, Publication};
-use crate::protocol::peer::{Lane, PeerFrame};
+use crate::protocol::peer::{Lane, PeerFrame, Query};
+use crate::protocol::value::ValueQuery;
 pub(super) use operations::PublicationOrigin;
 
 impl Owned {
@@ -64,6 +65,8 @@ impl OwnedSlot<'_> {
             || match &request.frame {
                 // This only hands on a message, and shows nothing as current.
                 PeerFrame::Ask { query, .. } if query.is_once() => false,
+                // Nor does this: the worker takes its job by an operation.
+                PeerFrame::Ask { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
                 PeerFrame::Ask { .. } => !self.notes.is_current(self.id, cx),
                 PeerFrame::Operation(_) => !self.notes.takes_operations(self.id, cx),
                 _ => false,

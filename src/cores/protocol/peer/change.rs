@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::copy::{EntryCopy, Removal};
 use super::event::PastEvents;
+use super::value::{ForgottenKey, ValuesCopy};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Position, Slot, StreamEpoch};
 use crate::protocol::message::OperationId;
@@ -143,5 +144,19 @@ pub enum Change {
         key: Arc<str>,
         /// The operation that used it.
         operation: OperationId,
+    },
+
+    // Version 4.
+    /// Values are written, and operations get their replies.
+    Values {
+        /// The values and the replies.
+        change: Arc<ValuesCopy>,
+        /// The gateways of these operations wait for none below this number.
+        lowest: u64,
+    },
+    /// The owner forgets tombstones of values.
+    ForgetValues {
+        /// The keys.
+        keys: Vec<ForgottenKey>,
     },
 }

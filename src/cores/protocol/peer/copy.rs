@@ -5,8 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::event::EventsCopy;
+use super::value::ValuesCopy;
 use crate::protocol::channel::{Channel, ChannelOptions};
-use crate::protocol::ids::{Position, Slot, StreamEpoch};
+use crate::protocol::ids::{Epoch, Position, Slot, StreamEpoch};
 use crate::protocol::message::{OperationId, Publication};
 use crate::protocol::user::Stamped;
 
@@ -47,9 +48,19 @@ pub struct RareCopy {
     /// Events for the operator's backend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventsCopy>,
+    /// Values and jobs (version 4).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub values: Option<ValuesCopy>,
 }
 
 impl RareCopy {
+    /// The values, to add to them.
+    pub fn values_mut(&mut self, epoch: Epoch) -> &mut ValuesCopy {
+        // Fields have no names on the wire, so the one before can't be left out.
+        self.events.get_or_insert_default();
+        self.values.get_or_insert_with(|| ValuesCopy::new(epoch))
+    }
+
     /// Adds events to those that it has.
     pub fn add_events(&mut self, more: EventsCopy) {
         let events = self.events.get_or_insert_default();

@@ -9,6 +9,7 @@ use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Epoch, Incarnation, Position, Slot};
 use crate::protocol::message::Message;
 use crate::protocol::user::UserChange;
+use crate::protocol::value::{ValueOperation, ValueReply};
 
 /// An operation on a slot, numbered by the gateway that sends it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -21,7 +22,7 @@ pub struct Operation {
     pub lowest: u64,
     /// This operation's number.
     pub number: u64,
-    /// The channel; for a change of a user's record, the user's inbox.
+    /// The channel; for a change of a user's record, the user's inbox; for values, any.
     pub channel: Channel,
     /// The channel's configuration at the sender.
     pub options: ChannelOptions,
@@ -54,6 +55,10 @@ pub enum Body {
         /// The idempotency key, as for `Publish`.
         key: Arc<str>,
     },
+
+    // Version 4.
+    /// Change values. Their keys give the slot; the operation's channel doesn't matter.
+    Values(ValueOperation),
 }
 
 impl Body {
@@ -63,6 +68,14 @@ impl Body {
             Self::Publish { message, .. } | Self::Show { message, .. } => message.bytes(),
             Self::User(change) => change.len(),
             Self::RemoveHistory => 0,
+            Self::Values(operation) => operation.request.bytes(),
+        }
+    }
+
+    /// Notes that it goes to another node than before.
+    pub fn note_moved(&mut self) {
+        if let Self::Values(operation) = self {
+            operation.moved = true;
         }
     }
 
@@ -73,7 +86,7 @@ impl Body {
 }
 
 /// The outcome of an operation.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
     /// The publication was applied, now or before, and `copies` nodes hold it. The position is unknown if the
     /// stream has dropped the publication since.
@@ -95,4 +108,8 @@ pub enum Outcome {
     NotOwner(Option<Incarnation>),
     /// The operation wasn't applied.
     Failed(ErrorCode),
+
+    // Version 4.
+    /// The request about values has run, now or before, and as many nodes hold its result as must.
+    Values(ValueReply),
 }

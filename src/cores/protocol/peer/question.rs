@@ -10,6 +10,7 @@ use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Position};
 use crate::protocol::message::{ClientInfo, History, Message, Publication, Recover};
 use crate::protocol::user::UserState;
+use crate::protocol::value::{ValueAnswer, ValueQuery};
 
 /// A question to the owner of a channel.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -39,6 +40,10 @@ pub enum Query {
     Fanout(Arc<Message>),
     /// The nodes that have subscribers of the channel.
     Gateways,
+
+    // Version 4.
+    /// About values. Their keys give the slot; the channel doesn't matter.
+    Values(ValueQuery),
 }
 
 impl Query {
@@ -53,6 +58,7 @@ impl Query {
             Self::Subscribe { info, .. } => info.as_ref().map_or(0, ClientInfo::bytes),
             Self::Attributes(key) => key.as_ref().map_or(0, |key| key.len()),
             Self::Fanout(message) => message.bytes(),
+            Self::Values(query) => query.bytes(),
             Self::Gateways
             | Self::Resume(_)
             | Self::History(_)
@@ -96,6 +102,10 @@ pub enum Answer {
     Taken,
     /// To `Gateways`.
     Gateways(Vec<Incarnation>),
+
+    // Version 4.
+    /// To `Values`.
+    Value(ValueAnswer),
 }
 
 /// The beginning of a subscription. The deliveries behind it continue from `position`.
@@ -133,6 +143,7 @@ impl Answer {
                 attributes.iter().map(|it| it.key.len() + it.value.len()).sum()
             }
             Self::Gateways(nodes) => size_of_val(&nodes[..]),
+            Self::Value(answer) => answer.bytes(),
             Self::PresenceStats { .. } | Self::User(_) | Self::Failed(_) | Self::Taken => 0,
         }
     }

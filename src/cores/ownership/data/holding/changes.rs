@@ -59,6 +59,13 @@ impl Holding {
             Change::Key { channel, key, operation } => {
                 self.note_shown(channel, key.clone(), *operation, now);
             }
+            Change::Values { change, lowest } => {
+                self.values.merge(change, *lowest, now);
+                change.replies.iter().for_each(|reply| self.applied.note(reply.operation));
+            }
+            Change::ForgetValues { keys } => {
+                self.values.existing().into_iter().for_each(|values| values.forget(keys));
+            }
         }
     }
 }

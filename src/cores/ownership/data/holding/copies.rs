@@ -9,10 +9,12 @@ use super::loose::{Arrived, Loose};
 use crate::mutant::{Rule, without};
 use crate::ownership::data::stream::{Entry, Merged, Stream};
 use crate::ownership::data::user::Record;
+use crate::ownership::data::values::ValueTable;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Position, Slot};
 use crate::protocol::peer::{
-    KeyCopy, LooseCopy, LoosePublication, RareCopy, SidesCopy, SlotCopy, StreamCopy, StreamTop,
+    EventsCopy, KeyCopy, LooseCopy, LoosePublication, RareCopy, ReplyCopy, SidesCopy, SlotCopy,
+    StreamCopy, StreamTop, ValuesCopy,
 };
 use crate::protocol::time::Millis;
 
@@ -76,6 +78,7 @@ impl Holding {
                 parts.room(size).loose.push(copy);
             }
         }
+        parts.add_values(&self.values, now);
         // Numbers go last: a node that knows an operation's number must have what it published.
         parts.room(0).applied = self.applied.all();
         parts.done
@@ -86,7 +89,8 @@ impl Holding {
     pub fn merge_from(&mut self, copy: SlotCopy, owner: bool, now: Millis) -> bool {
         self.changed();
         let mut whole = true;
-        let RareCopy { removed, events } = copy.rare.map(|rare| *rare).unwrap_or_default();
+        let RareCopy { removed, events, values } = copy.rare.map(|rare| *rare).unwrap_or_default();
+        let events = events.filter(|events| *events != EventsCopy::default());
         events.into_iter().for_each(|events| self.merge_events(events, now));
         for user in copy.users {
             let mut record = self.users.get_or_insert_with(&user.user, || Record::new(now));
@@ -119,6 +123,7 @@ impl Holding {
             self.place_loose(&channel, Arrived::Any, now);
             self.drop_removed_from_line(&channel, true);
         }
+        values.into_iter().for_each(|values| self.values.merge(&values, 0, now));
         // If something is missing, a number may stand for a publication that isn't here.
         if whole {
             self.applied.note_all(&copy.applied);
@@ -177,6 +182,21 @@ impl CopyParts {
         SlotCopy { slot, applied, streams, loose, keys, users, rare: None }
     }
 
+    /// First it is said which operations may have run, so that no node runs one again on values that have its result. Then
+    /// come the values, and only then the replies that rest on them.
+    fn add_values(&mut self, table: &ValueTable, now: Millis) {
+        let epoch = table.epoch();
+        for copy in table.replies().copies(now).map(|copy| ReplyCopy { reply: None, ..copy }) {
+            self.room(copy.bytes()).rare_mut().values_mut(epoch).replies.push(copy);
+        }
+        for copy in table.copies(now) {
+            self.room(copy.bytes()).rare_mut().values_mut(epoch).values.push(copy);
+        }
+        for copy in table.replies().copies(now).filter(|copy| copy.reply.is_some()) {
+            self.room(copy.bytes()).rare_mut().values_mut(epoch).replies.push(copy);
+        }
+    }
+
     /// A part that has room for so many bytes more.
     fn room(&mut self, bytes: usize) -> &mut SlotCopy {
         if self.bytes > 0 && self.bytes + bytes > COPY_BYTES {
@@ -191,13 +211,15 @@ impl CopyParts {
 
 /// Roughly the bytes of a copy.
 pub(crate) fn bytes_of(copy: &SlotCopy) -> usize {
-    let SlotCopy { applied, streams, loose, keys, users, .. } = copy;
+    let SlotCopy { applied, streams, loose, keys, users, rare, .. } = copy;
+    let values = rare.as_ref().and_then(|rare| rare.values.as_ref());
     let fields = users.iter().flat_map(|user| &user.fields);
     let records = fields.map(|field| field.stamped.change.len() + ENTRY_BYTES).sum::<usize>();
     let loose = loose.iter().map(|it| it.publication.entry.publication.message.bytes());
     let others = applied.len() + loose.len() + keys.len() + 1;
     streams.iter().map(size_of).sum::<usize>()
         + records
+        + values.map_or(0, ValuesCopy::bytes)
         + loose.sum::<usize>()
         + others * ENTRY_BYTES
 }

@@ -11,8 +11,9 @@ use crate::protocol::user::Stamp;
 impl Holding {
     /// The fingerprint. Equal content has the same on every node.
     pub fn digest(&self) -> u64 {
+        let values = self.values.fingerprint();
         if let Some(known) = self.digest.get() {
-            return known;
+            return known ^ values;
         }
         let mut hash = Xxh3::new();
         for (channel, stream) in self.streams.iter() {
@@ -46,7 +47,7 @@ impl Holding {
         }
         let digest = hash.digest();
         self.digest.set(Some(digest));
-        digest
+        digest ^ values
     }
 
     pub(super) fn changed(&mut self) {

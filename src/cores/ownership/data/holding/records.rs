@@ -2,6 +2,7 @@
 //! forgotten. `user` says what a record is.
 use super::Holding;
 use crate::ownership::data::user::{News, Record};
+use crate::ownership::data::values::STALE_VALUES_MS;
 use crate::protocol::channel::Channel;
 use crate::protocol::message::OperationId;
 use crate::protocol::time::Millis;
@@ -58,19 +59,26 @@ impl Holding {
         self.changed();
     }
 
-    /// Renews the time from which records become stale: this node owns the slot or must hold a copy.
-    pub fn touch_users(&mut self, now: Millis) {
+    /// Renews the time from which records and values become stale: this node owns the slot or must hold a copy.
+    pub fn touch(&mut self, now: Millis) {
+        self.values.existing().into_iter().for_each(|values| values.touch(now));
         self.users.change_all(|record| record.touch(now));
     }
 
-    /// Forgets what other nodes may have deleted from records while this one was away for so long.
-    pub fn forget_users_after(&mut self, away_ms: u64) {
+    /// Forgets what other nodes may have deleted from records and values while this one was away for so long.
+    pub fn forget_after(&mut self, away_ms: u64) {
+        if away_ms >= STALE_VALUES_MS {
+            self.values.take();
+        }
         self.users.change_all(|record| record.forget_after(away_ms));
         self.users.retain(|record| !record.is_empty());
     }
 
-    /// Forgets records if this node has been neither owner nor follower for long.
-    pub fn forget_stale_users(&mut self, now: Millis) {
+    /// Forgets records and values if this node has been neither owner nor follower for long.
+    pub fn forget_stale(&mut self, now: Millis) {
+        if self.values.is_stale(now) {
+            self.values.take();
+        }
         let before = self.users.len();
         self.users.retain(|record| !record.is_stale(now));
         if self.users.len() != before {

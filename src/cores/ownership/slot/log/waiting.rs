@@ -8,14 +8,15 @@ use super::Log;
 use crate::mutant::{Rule, without};
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::parked::Request;
+use crate::ownership::slot::values::WaitingValues;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Position};
 use crate::protocol::message::{Message, OperationId};
-use crate::protocol::peer::{PeerFrame, SlotCopy};
+use crate::protocol::peer::{PeerFrame, Query, SlotCopy};
 use crate::protocol::user::{Field, Stamped};
 
 /// Questions that may wait for one change to be committed. Above it, they are refused for now.
-const DEFERRED_MAX: usize = 1_024;
+pub(crate) const DEFERRED_MAX: usize = 1_024;
 /// Operations that may wait for one change. There are several if somebody publishes with one key again and
 /// again. Above it, gateways send them again later.
 pub(crate) const RESULTS_MAX: usize = 1_024;
@@ -33,6 +34,8 @@ pub(crate) enum ChangePlace {
     User(Channel, Stamped),
     /// None: the publication isn't kept, only its idempotency key.
     Nowhere(Channel, Arc<Message>),
+    /// Values.
+    Values(WaitingValues),
 }
 
 /// A change that isn't committed yet, and what waits for it.
@@ -74,6 +77,8 @@ impl Log {
     /// subscription would otherwise end a newer one. Returns the request if it needn't wait.
     pub(crate) fn defer_behind(&mut self, request: Request, out: &mut Out) -> Option<Request> {
         match &request.frame {
+            // Its answer waits instead; see `values/reads.rs`.
+            PeerFrame::Ask { query: Query::Values(_), .. } => return Some(request),
             PeerFrame::Ask { query, options, .. } if !query.is_once() || options.is_stream() => {}
             PeerFrame::Unsubscribe { .. } | PeerFrame::Interest { .. } => {}
             _ => return Some(request),

@@ -2,6 +2,7 @@
 use crate::ownership::slot::host::{SlotContext, SlotHost};
 use crate::ownership::slot::log::{ChangePlace, Log};
 use crate::ownership::slot::owned::OwnedSlot;
+use crate::ownership::slot::values::OwnedValues;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::Position;
 use crate::protocol::message::OperationId;
@@ -77,6 +78,7 @@ impl OwnedSlot<'_> {
         for (user, stamped) in changes.collect::<Vec<_>>() {
             self.log_user_again(&user, stamped, cx);
         }
+        OwnedValues(self).log_taken_over(cx);
     }
 
     /// Logs a publication under the name that it has, unless it is waiting to be committed.

@@ -7,6 +7,7 @@ use crate::ownership::slot::host::SlotContext;
 use crate::ownership::slot::log::ChangePlace;
 use crate::ownership::slot::owned::{Owned, OwnedSlot};
 use crate::ownership::slot::parked::Request;
+use crate::ownership::slot::values::OwnedValues;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Position, StreamEpoch};
@@ -82,6 +83,7 @@ impl OwnedSlot<'_> {
                 self.notes.hand_on(self.id, channel.clone(), message.clone(), cx.out);
                 Answered::Now(Answer::Taken)
             }
+            Query::Values(query) => return OwnedValues(self).answer(from, number, query, cx),
             Query::Gateways => Answered::Now(Answer::Gateways(
                 self.notes.possible_gateways(channel, &cx.node.outlook),
             )),

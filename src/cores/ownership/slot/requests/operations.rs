@@ -7,6 +7,7 @@ use crate::ownership::data::stream::Stream;
 use crate::ownership::slot::host::SlotContext;
 use crate::ownership::slot::log::ChangePlace;
 use crate::ownership::slot::owned::OwnedSlot;
+use crate::ownership::slot::values::{JudgedOperation, OwnedValues};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Position};
@@ -101,6 +102,14 @@ impl OwnedSlot<'_> {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
             Body::User(change) => self.change_user((id, known), (channel, ttl_ms), change, cx),
+            Body::Values(operation) => {
+                let (mut values, judged) =
+                    (OwnedValues(self), JudgedOperation { id, lowest, known });
+                if values.is_doubtful(judged) {
+                    return Some(Outcome::Failed(ErrorCode::Internal));
+                }
+                values.apply(judged, operation, cx)
+            }
             Body::RemoveHistory => self.remove_history((id, known), (channel, ttl_ms), cx),
             Body::Show { message, key } => {
                 let holding = self.hold(&mut cx.node.held);
@@ -111,7 +120,7 @@ impl OwnedSlot<'_> {
                     Some(Outcome::NotOwner(None)) => is_repeat,
                     _ => false,
                 };
-                self.note_outcome(id, outcome, cx);
+                self.note_outcome(id, outcome.as_ref(), cx);
                 if is_judged {
                     // As for a publication that is kept, those behind it needn't be sent again.
                     self.log_mut().into_iter().for_each(|log| log.judge(id));
@@ -119,7 +128,7 @@ impl OwnedSlot<'_> {
                 return outcome;
             }
         };
-        self.note_outcome(id, outcome, cx);
+        self.note_outcome(id, outcome.as_ref(), cx);
         outcome
     }
 
@@ -191,14 +200,14 @@ impl OwnedSlot<'_> {
     fn note_outcome(
         &mut self,
         id: OperationId,
-        outcome: Option<Outcome>,
+        outcome: Option<&Outcome>,
         cx: &mut SlotContext<'_>,
     ) {
         match outcome {
             // The gateway's next operation isn't taken before the gateway knows of the refusal. Otherwise another
             // owner would take the refused one for one that was applied.
             Some(Outcome::Failed(code)) => {
-                self.log(cx).into_iter().for_each(|log| log.refuse(id, code));
+                self.log(cx).into_iter().for_each(|log| log.refuse(id, *code));
             }
             None | Some(Outcome::Changed { .. } | Outcome::Published { .. }) => {
                 self.log(cx).into_iter().for_each(|log| log.judge(id));

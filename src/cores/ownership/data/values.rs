@@ -1,0 +1,246 @@
+//! The values of a slot. Each key has its last change, by stamp; a value that was deleted or has ended leaves a
+//! tombstone, so that an old copy can't bring back an earlier one. A job is a value that doesn't end: its time says for
+//! how long it is lent.
+mod replies;
+#[cfg(test)]
+mod tests;
+mod time;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::mutant::{Rule, without};
+use crate::ownership::data::holding::ALLOCATION;
+use crate::ownership::data::rare::HasNothing;
+use crate::protocol::ids::Epoch;
+use crate::protocol::peer::{ValueCopy, ValuesCopy};
+use crate::protocol::time::Millis;
+use crate::protocol::user::Stamp;
+use crate::protocol::value::{
+    KeySpace, LISTED_MAX, QueueName, StoredValue, ValueAnswer, ValueKey, ValueState, ValueVersion,
+};
+use crate::small_map::SmallMap;
+pub use replies::{KeptReplies, REPLY_MS};
+pub use time::{STALE_VALUES_MS, TOMBSTONE_MS};
+
+/// Bytes of a key in a map beside its name and content. A third of a map's nodes is empty.
+const KEY_BYTES: usize = size_of::<(ValueKey, LastChange)>() / 2 * 3 + 4 * ALLOCATION;
+
+/// The last change of a key.
+#[derive(Clone, Debug)]
+struct LastChange {
+    stamp: Stamp,
+    /// Empty in a tombstone.
+    bytes: Bytes,
+    /// When the value ends, or has ended. For a job that waits, until when it is lent.
+    end: Option<Millis>,
+    committed: bool,
+}
+
+impl LastChange {
+    fn weight(&self, key: &ValueKey) -> usize {
+        KEY_BYTES + key.name().len() + self.bytes.len()
+    }
+
+    fn fingerprint(&self, key: &ValueKey) -> u64 {
+        let Stamp { epoch, index } = self.stamp;
+        let seed = epoch.term.rotate_left(40) ^ epoch.owner.0 as u64 ^ index;
+        xxh3_64_with_seed(key.name(), seed)
+    }
+
+    /// The value as it is now, if this isn't a tombstone.
+    fn value(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
+        let ttl_ms = self.end.map(|end| end.since(now));
+        let ttl_ms = match (ttl_ms, key.space()) {
+            (Some(0), KeySpace::Jobs) => None,
+            (Some(0), _) => return None,
+            (ttl_ms, _) => ttl_ms,
+        };
+        Some(StoredValue { bytes: self.bytes.clone(), ttl_ms })
+    }
+
+    fn copy(&self, key: &ValueKey, value: Option<StoredValue>, now: Millis) -> ValueCopy {
+        let gone_ms = self.end.map_or(0, |end| now.since(end));
+        ValueCopy { key: key.clone(), stamp: self.stamp, value, gone_ms, committed: self.committed }
+    }
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct ValueTable {
+    /// Values may stay here for some seconds after their end.
+    live: SmallMap<ValueKey, LastChange>,
+    /// The tombstones. They stand apart, so that no search for a job or a key passes them.
+    gone: SmallMap<ValueKey, LastChange>,
+    replies: KeptReplies,
+    bytes: usize,
+    /// The sum of the fingerprints of all keys.
+    fingerprint: u64,
+    /// Before this time, no value ends and no tombstone can be forgotten.
+    due: Millis,
+    /// When this node last owned the slot or was to hold it.
+    touched: Millis,
+}
+
+impl HasNothing for ValueTable {
+    const NOTHING: &'static Self = &Self {
+        live: SmallMap::new(),
+        gone: SmallMap::new(),
+        replies: KeptReplies::new(),
+        bytes: 0,
+        fingerprint: 0,
+        due: Millis(u64::MAX),
+        touched: Millis(0),
+    };
+}
+
+impl Default for ValueTable {
+    fn default() -> Self {
+        Self::NOTHING.clone()
+    }
+}
+
+/// Compares the changes, and whether there is anything else. Each node counts times by itself.
+impl PartialEq for ValueTable {
+    fn eq(&self, other: &Self) -> bool {
+        (self.fingerprint, self.is_empty()) == (other.fingerprint, other.is_empty())
+    }
+}
+
+// Reading.
+impl ValueTable {
+    /// Whether nothing is held.
+    pub fn is_empty(&self) -> bool {
+        self.live.is_empty() && self.gone.is_empty() && self.replies.is_empty()
+    }
+
+    /// Roughly the bytes that all of it takes in memory.
+    pub fn bytes(&self) -> usize {
+        match self.is_empty() {
+            true => 0,
+            false => size_of::<Self>() + self.bytes + self.replies.bytes(),
+        }
+    }
+
+    /// Whether the counted bytes are right. Slow: for tests and checkers.
+    pub fn is_weighed(&self) -> bool {
+        let all = self.live.iter().chain(&self.gone);
+        self.bytes == all.map(|(key, last)| last.weight(key)).sum::<usize>()
+            && self.replies.is_weighed()
+    }
+
+    /// Equal changes have the same fingerprint on every node. It is 0 if there are none.
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    /// The highest epoch in which an owner is known to have worked on the values.
+    pub fn epoch(&self) -> Epoch {
+        self.replies.epoch()
+    }
+
+    /// The replies that operations got.
+    pub fn replies(&self) -> &KeptReplies {
+        &self.replies
+    }
+
+    /// A key as it is now, committed or not.
+    pub fn state(&self, key: &ValueKey, now: Millis) -> ValueState {
+        let live = self.live.get(key);
+        let value = live.and_then(|last| last.value(key, now));
+        let stamp = live.or_else(|| self.gone.get(key)).map(|last| last.stamp);
+        ValueState { version: ValueVersion { stamp, is_there: value.is_some() }, value }
+    }
+
+    /// Whether the last change of a key is known to be committed, if there is one.
+    pub fn is_committed(&self, key: &ValueKey) -> bool {
+        self.last(key).is_none_or(|last| last.committed)
+    }
+
+    /// The first job of a queue that isn't lent.
+    pub fn next_job(&self, queue: &QueueName, now: Millis) -> Option<&ValueKey> {
+        let before_all = queue.job(Stamp { epoch: Epoch::NONE, index: 0 });
+        let mut jobs = self.live.behind(&before_all).take_while(|(key, _)| queue.has(key));
+        jobs.find(|(_, last)| last.end.is_none_or(|lent| lent <= now)).map(|(key, _)| key)
+    }
+
+    /// The keys of a space that have values, from a place on.
+    pub fn list(&self, space: KeySpace, from: u32, now: Millis) -> ValueAnswer {
+        let first = ValueKey::first_at(space, from);
+        let at_first = self.live.get(&first).map(|last| (&first, last));
+        let all = at_first.into_iter().chain(self.live.behind(&first));
+        let mut keys: Vec<ValueKey> = Vec::new();
+        for (key, last) in all.take_while(|(key, _)| key.space() == space) {
+            if keys.len() >= LISTED_MAX && keys.last().is_some_and(|it| it.place() < key.place()) {
+                return ValueAnswer::Keys { keys, next: Some(key.place()) };
+            }
+            keys.extend(last.value(key, now).map(|_| key.clone()));
+        }
+        ValueAnswer::Keys { keys, next: None }
+    }
+
+    /// The last change of each key.
+    pub fn copies(&self, now: Millis) -> impl Iterator<Item = ValueCopy> {
+        let live = self.live.iter().map(move |(key, it)| it.copy(key, it.value(key, now), now));
+        live.chain(self.gone.iter().map(move |(key, last)| last.copy(key, None, now)))
+    }
+
+    fn last(&self, key: &ValueKey) -> Option<&LastChange> {
+        self.live.get(key).or_else(|| self.gone.get(key))
+    }
+}
+
+// Changes.
+impl ValueTable {
+    /// Adds what a change or a copy has and this table lacks. The gateways of its operations wait for none below `lowest`.
+    pub fn merge(&mut self, copy: &ValuesCopy, lowest: u64, now: Millis) {
+        self.touched = now;
+        self.replies.merge(copy, lowest, now);
+        copy.values.iter().for_each(|value| self.merge_value(value, now));
+    }
+
+    fn merge_value(&mut self, copy: &ValueCopy, now: Millis) {
+        let ValueCopy { key, stamp, value, gone_ms, committed } = copy;
+        match self.last(key).map(|last| last.stamp) {
+            Some(known) if known == *stamp && *committed => return self.commit(copy),
+            Some(known) if known >= *stamp && !without(Rule::LaterValue) => return,
+            Some(_) => self.remove(key),
+            // No node can come back any more with what this tombstone deleted, so it isn't needed.
+            None if value.is_none() && *gone_ms >= TOMBSTONE_MS => return,
+            None => {}
+        }
+        let (bytes, end) = match value {
+            Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
+            None => (Bytes::new(), Some(now - *gone_ms)),
+        };
+        let last = LastChange { stamp: *stamp, bytes, end, committed: *committed };
+        self.insert(key.clone(), last, value.is_some());
+    }
+
+    /// Notes that a change is committed.
+    pub fn commit(&mut self, ValueCopy { key, stamp, .. }: &ValueCopy) {
+        let last = self.live.get_mut(key).or_else(|| self.gone.get_mut(key));
+        last.into_iter().for_each(|last| last.committed |= last.stamp == *stamp);
+    }
+
+    /// Notes that all changes are committed.
+    pub fn commit_all(&mut self) {
+        let all = self.live.values_mut().chain(self.gone.values_mut());
+        all.for_each(|last| last.committed = true);
+    }
+
+    fn insert(&mut self, key: ValueKey, last: LastChange, is_live: bool) {
+        self.bytes += last.weight(&key);
+        self.fingerprint = self.fingerprint.wrapping_add(last.fingerprint(&key));
+        self.due = self.due.min(time::due(&key, &last, is_live));
+        let map = if is_live { &mut self.live } else { &mut self.gone };
+        map.insert(key, last);
+    }
+
+    fn remove(&mut self, key: &ValueKey) {
+        if let Some(last) = self.live.remove(key).or_else(|| self.gone.remove(key)) {
+            self.bytes -= last.weight(key);
+            self.fingerprint = self.fingerprint.wrapping_sub(last.fingerprint(key));
+        }
+    }
+}

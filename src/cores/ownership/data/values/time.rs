@@ -1,0 +1,69 @@
+//! The effects of time on values: they end, and tombstones that nobody needs any more are forgotten.
+use bytes::Bytes;
+
+use super::{LastChange, ValueTable};
+use crate::ownership::data::user::RECORD_TTL_MIN_MS;
+use crate::protocol::peer::ForgottenKey;
+use crate::protocol::time::Millis;
+use crate::protocol::value::{KeySpace, ValueKey};
+
+/// A node that was neither owner nor follower for so long drops its values, once others have them.
+pub const STALE_VALUES_MS: u64 = RECORD_TTL_MIN_MS;
+/// How long a tombstone is kept: twice as long as a node with an earlier value may take to come back.
+pub const TOMBSTONE_MS: u64 = 2 * STALE_VALUES_MS;
+
+/// When time next does something to a key.
+pub(super) fn due(key: &ValueKey, last: &LastChange, is_live: bool) -> Millis {
+    match last.end {
+        Some(end) if !is_live => end + TOMBSTONE_MS,
+        Some(end) if key.space() != KeySpace::Jobs => end,
+        _ => Millis(u64::MAX),
+    }
+}
+
+impl ValueTable {
+    /// Turns values that have ended into tombstones, and forgets old replies.
+    pub fn expire(&mut self, now: Millis) {
+        self.replies.expire(now);
+        if now < self.due {
+            return;
+        }
+        let ended = self.live.iter().filter(|(key, last)| due(key, last, true) <= now);
+        let ended = ended.map(|(key, it)| (key.clone(), LastChange { bytes: Bytes::new(), ..*it }));
+        for (key, tombstone) in ended.collect::<Vec<_>>() {
+            self.remove(&key);
+            self.insert(key, tombstone, false);
+        }
+        let live = self.live.iter().map(|(key, last)| due(key, last, true));
+        let gone = self.gone.iter().map(|(key, last)| due(key, last, false));
+        self.due = live.chain(gone).min().unwrap_or(Millis(u64::MAX));
+    }
+
+    /// The tombstones that can be forgotten.
+    pub fn idle(&self, now: Millis) -> Vec<ForgottenKey> {
+        if now < self.due {
+            return Vec::new();
+        }
+        let old = self.gone.iter().filter(|(key, last)| due(key, last, false) <= now);
+        old.map(|(key, last)| ForgottenKey { key: key.clone(), stamp: last.stamp }).collect()
+    }
+
+    /// Forgets keys, unless they were changed since.
+    pub fn forget(&mut self, keys: &[ForgottenKey]) {
+        for ForgottenKey { key, stamp } in keys {
+            if self.last(key).is_some_and(|last| last.stamp <= *stamp) {
+                self.remove(key);
+            }
+        }
+    }
+
+    /// Notes that this node owns the slot, or is to hold it.
+    pub fn touch(&mut self, now: Millis) {
+        self.touched = now;
+    }
+
+    /// Whether this node was neither owner nor follower for so long that others may soon forget deletions.
+    pub fn is_stale(&self, now: Millis) -> bool {
+        now.since(self.touched) >= STALE_VALUES_MS
+    }
+}

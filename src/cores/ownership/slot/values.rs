@@ -1,0 +1,146 @@
+//! The owner's work on values. It runs each request once, logs the result together with the reply, and answers when
+//! that is committed. A request that changes nothing is logged, too: its reply may rest on changes that aren't committed.
+mod reads;
+mod running;
+mod workers;
+
+use std::sync::Arc;
+
+use smallvec::{SmallVec, smallvec};
+
+use super::host::SlotContext;
+use super::log::ChangePlace;
+use super::owned::OwnedSlot;
+use crate::mutant::{Rule, without};
+use crate::ownership::data::holding::COPY_BYTES;
+use crate::ownership::data::rare::HasNothing;
+use crate::ownership::data::values::{REPLY_MS, ValueTable};
+use crate::protocol::codes::ErrorCode;
+use crate::protocol::message::OperationId;
+use crate::protocol::peer::{Change, ForgottenKey, Outcome, ReplyCopy, ValueCopy, ValuesCopy};
+use crate::protocol::user::Stamp;
+use crate::protocol::value::{TRANSACTION_BYTES_MAX, ValueOperation, ValueRequest};
+pub(crate) use reads::{HeldAnswer, WaitingValues};
+use running::ValueRun;
+pub(crate) use workers::FreeWorkers;
+
+/// Most tombstones that one change forgets.
+const FORGOTTEN_AT_ONCE: usize = 256;
+
+/// An operation as its owner has judged its number.
+#[derive(Clone, Copy)]
+pub(super) struct JudgedOperation {
+    pub(super) id: OperationId,
+    /// Its gateway waits for no operation below this number.
+    pub(super) lowest: u64,
+    /// Whether this operation or a later one of its gateway was judged before.
+    pub(super) known: bool,
+}
+
+/// An owned slot, as far as values are concerned.
+pub(super) struct OwnedValues<'a, 'slot>(pub(super) &'a mut OwnedSlot<'slot>);
+
+impl OwnedValues<'_, '_> {
+    fn table(&self) -> &ValueTable {
+        self.0.holding().map_or(ValueTable::NOTHING, |holding| &holding.values)
+    }
+
+    /// Whether an operation may have run, and it isn't known whether it counts.
+    pub(super) fn is_doubtful(&self, JudgedOperation { id, known, .. }: JudgedOperation) -> bool {
+        let replies = self.table().replies();
+        (known || replies.has(id)) && replies.of(id).is_none() && !without(Rule::FirstReply)
+    }
+
+    /// Runs a request, unless it has run before. `None`: the sender is told once the change is committed.
+    pub(super) fn apply(
+        &mut self,
+        JudgedOperation { id, lowest, .. }: JudgedOperation,
+        ValueOperation { request, moved }: ValueOperation,
+        cx: &mut SlotContext<'_>,
+    ) -> Option<Outcome> {
+        let first = self.table().replies().of(id).filter(|_| !without(Rule::FirstReply)).cloned();
+        if first.is_some() {
+            cx.node.counts.repeated += 1;
+            if self.0.log_mut().is_some_and(|log| log.waiting_with(id).is_some()) {
+                return None;
+            }
+            if !self.0.notes.takes_changes() {
+                return Some(Outcome::NotOwner(None));
+            }
+        } else if let Some(code) = self.refuses(&request, cx) {
+            return Some(Outcome::Failed(code));
+        }
+        let (epoch, index) = self.0.notes.peek_index(self.0.epoch);
+        let mut run = ValueRun::new(self.table(), Stamp { epoch, index }, cx.now);
+        let is_repeat = first.is_some();
+        let reply = first.unwrap_or_else(|| run.run(&request));
+        if (is_repeat || moved) && !without(Rule::ReplyRestamps) {
+            run.vouch_for(&request, &reply);
+        }
+        let values = run.into_written();
+        let written: usize = values.iter().map(ValueCopy::bytes).sum();
+        if written.max(reply.bytes()) > TRANSACTION_BYTES_MAX {
+            let code = if is_repeat { ErrorCode::Internal } else { ErrorCode::LimitExceeded };
+            return Some(Outcome::Failed(code));
+        }
+        let freed: SmallVec<[_; 1]> = values.iter().filter_map(workers::freed_queue).collect();
+        let replies = smallvec![ReplyCopy { operation: id, reply: Some(reply), ttl_ms: REPLY_MS }];
+        self.log(ValuesCopy { epoch, values, replies }, lowest, cx);
+        self.0.tell_last(id);
+        freed.iter().for_each(|queue| self.call_worker(queue, cx));
+        None
+    }
+
+    /// The error with which a new request is refused, if it is.
+    fn refuses(&self, request: &ValueRequest, cx: &mut SlotContext<'_>) -> Option<ErrorCode> {
+        let notes = &self.0.notes;
+        if cx.node.outlook.has_older_nodes {
+            Some(ErrorCode::NotAvailable)
+        } else if notes.may_lack_data(cx.now) && !without(Rule::NoValuesWhileLacking) {
+            Some(ErrorCode::Internal)
+        } else if request.adds() {
+            notes.refuses_more(self.0.id, true, cx.node)
+        } else {
+            (!notes.takes_changes()).then_some(ErrorCode::TooManyRequests)
+        }
+    }
+
+    fn log(&mut self, change: ValuesCopy, lowest: u64, cx: &mut SlotContext<'_>) {
+        let change = Arc::new(change);
+        let place = ChangePlace::Values(WaitingValues::new(change.clone()));
+        self.0.make(Change::Values { change, lowest }, Some(place), cx);
+    }
+
+    /// Logs what this owner has taken over from earlier ones: changes that aren't known to be committed, under the stamps
+    /// that they have, and the replies that count.
+    pub(super) fn log_taken_over(&mut self, cx: &mut SlotContext<'_>) {
+        let (table, (epoch, _)) = (self.table(), self.0.notes.peek_index(self.0.epoch));
+        let mut changes: Vec<ValuesCopy> = Vec::new();
+        let mut bytes = 0;
+        let mut add = |more: usize, add: &mut dyn FnMut(&mut ValuesCopy)| {
+            if changes.is_empty() || bytes + more > COPY_BYTES {
+                changes.push(ValuesCopy::new(epoch));
+                bytes = 0;
+            }
+            bytes += more;
+            changes.last_mut().into_iter().for_each(add);
+        };
+        for value in table.copies(cx.now).filter(|it| !it.committed && it.stamp.epoch < epoch) {
+            add(value.bytes(), &mut |change| change.values.push(value.clone()));
+        }
+        let replies = table.replies().copies(cx.now).filter(|it| it.reply.is_some());
+        for reply in replies.filter(|_| table.epoch() < epoch) {
+            add(reply.bytes(), &mut |change| change.replies.push(reply.clone()));
+        }
+        changes.into_iter().for_each(|change| self.log(change, 0, cx));
+    }
+
+    /// Forgets tombstones, and tells the followers so.
+    pub(super) fn forget(&mut self, idle: &[ForgottenKey], cx: &mut SlotContext<'_>) {
+        for keys in idle.chunks(FORGOTTEN_AT_ONCE) {
+            if self.0.notes.may_log(cx.node) {
+                self.0.make(Change::ForgetValues { keys: keys.to_vec() }, None, cx);
+            }
+        }
+    }
+}

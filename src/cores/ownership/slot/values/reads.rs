@@ -1,0 +1,101 @@
+//! Answers questions about values. An answer shows the values as they are when the question comes. If they aren't committed
+//! yet, the owner holds the answer back until they are. So a key that changes all the time can still be read.
+use std::sync::Arc;
+
+use super::OwnedValues;
+use crate::mutant::{Rule, without};
+use crate::ownership::data::holding::Holding;
+use crate::ownership::slot::host::SlotContext;
+use crate::ownership::slot::log::{ChangePlace, DEFERRED_MAX};
+use crate::ownership::slot::out::Out;
+use crate::protocol::codes::ErrorCode;
+use crate::protocol::ids::Incarnation;
+use crate::protocol::peer::{Answer, Lane, Outcome, PeerFrame, ValuesCopy};
+use crate::protocol::value::{ValueAnswer, ValueQuery};
+
+/// An answer for a gateway.
+#[derive(Clone, Debug)]
+pub(crate) struct HeldAnswer {
+    pub(crate) to: Incarnation,
+    /// The gateway's number for its question.
+    pub(crate) number: u64,
+    pub(super) answer: Answer,
+}
+
+impl HeldAnswer {
+    pub(super) fn send(self, out: &mut Out) {
+        let Self { to, number, answer } = self;
+        out.send(to, Lane::Data, PeerFrame::Answer { number, answer });
+    }
+}
+
+/// A change of values that isn't committed, and the answers that wait for it.
+#[derive(Clone, Debug)]
+pub(crate) struct WaitingValues {
+    change: Arc<ValuesCopy>,
+    pub(crate) answers: Vec<HeldAnswer>,
+}
+
+impl WaitingValues {
+    pub(crate) fn new(change: Arc<ValuesCopy>) -> Self {
+        Self { change, answers: Vec::new() }
+    }
+
+    /// Notes in the data that the change is committed.
+    pub(crate) fn commit(&self, holding: &mut Holding) {
+        if let Some(table) = holding.values.existing() {
+            self.change.values.iter().for_each(|value| table.commit(value));
+        }
+    }
+
+    /// Sends the answers that have waited, and returns the outcome of the change's operation.
+    pub(crate) fn release(self, out: &mut Out) -> Outcome {
+        self.answers.into_iter().for_each(|answer| answer.send(out));
+        let reply = self.change.replies.first().and_then(|first| first.reply.clone());
+        reply.map_or(Outcome::Failed(ErrorCode::Internal), Outcome::Values)
+    }
+}
+
+impl OwnedValues<'_, '_> {
+    /// Answers the question with this `number` of a gateway, now or later.
+    pub(in crate::ownership::slot) fn answer(
+        &mut self,
+        to: Incarnation,
+        number: u64,
+        query: &ValueQuery,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let table = self.table();
+        let (answer, is_committed) = match query {
+            ValueQuery::Reserve(queue) => return self.reserve(queue, to, number, cx),
+            _ if self.0.notes.may_lack_data(cx.now) && !without(Rule::NoValuesWhileLacking) => {
+                (Answer::Failed(ErrorCode::Internal), true)
+            }
+            ValueQuery::Read(key) => {
+                let state = ValueAnswer::State(table.state(key, cx.now));
+                (Answer::Value(state), table.is_committed(key))
+            }
+            ValueQuery::List { space, from, .. } => {
+                (Answer::Value(table.list(*space, *from, cx.now)), false)
+            }
+        };
+        let answer = HeldAnswer { to, number, answer };
+        let log =
+            self.0.log_mut().filter(|_| !is_committed && !without(Rule::ValuesShownCommitted));
+        let last = log.into_iter().flat_map(|log| log.waiting.iter_mut().rev()).find_map(|it| {
+            if let Some(ChangePlace::Values(waiting)) = &mut it.place {
+                Some(waiting)
+            } else {
+                None
+            }
+        });
+        match last {
+            None => answer.send(cx.out),
+            Some(waiting) if waiting.answers.len() < DEFERRED_MAX => {
+                cx.node.counts.deferred += 1;
+                waiting.answers.push(answer);
+            }
+            Some(_) => cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None }),
+        }
+    }
+}

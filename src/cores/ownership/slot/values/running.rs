@@ -1,0 +1,105 @@
+//! Runs one request on a slot's values, and collects what it writes. The values themselves stay as they are.
+use smallvec::SmallVec;
+
+use crate::mutant::{Rule, without};
+use crate::ownership::data::values::ValueTable;
+use crate::protocol::peer::ValueCopy;
+use crate::protocol::time::Millis;
+use crate::protocol::user::Stamp;
+use crate::protocol::value::{
+    JOB_LENT_MS, LentJob, QueueName, StepOutcome, StoredValue, Transaction, ValueGuard, ValueKey,
+    ValueReply, ValueRequest, ValueStep,
+};
+use crate::small_map::SmallMap;
+
+/// See the module.
+pub(super) struct ValueRun<'a> {
+    table: &'a ValueTable,
+    /// The stamp of what it writes.
+    stamp: Stamp,
+    now: Millis,
+    written: SmallMap<ValueKey, Option<StoredValue>>,
+    /// Keys that are logged again under the stamps that they have.
+    repeated: SmallMap<ValueKey, Stamp>,
+}
+
+impl<'a> ValueRun<'a> {
+    pub(super) fn new(table: &'a ValueTable, stamp: Stamp, now: Millis) -> Self {
+        Self { table, stamp, now, written: SmallMap::new(), repeated: SmallMap::new() }
+    }
+
+    pub(super) fn run(&mut self, request: &ValueRequest) -> ValueReply {
+        match request {
+            ValueRequest::Run(Transaction { guards, steps }) => {
+                let holds =
+                    |it: &ValueGuard| self.table.state(&it.key, self.now).version == it.version;
+                match guards.iter().all(holds) || without(Rule::GuardsHold) {
+                    true => ValueReply::Ran(steps.iter().map(|step| self.step(step)).collect()),
+                    false => ValueReply::Outdated,
+                }
+            }
+            ValueRequest::Enqueue { queue, job } => {
+                let key = queue.job(self.stamp);
+                self.written
+                    .insert(key.clone(), Some(StoredValue { bytes: job.clone(), ttl_ms: None }));
+                ValueReply::Queued(key)
+            }
+            ValueRequest::Take(queue) => ValueReply::Lent(self.lend(queue)),
+        }
+    }
+
+    fn step(&mut self, step: &ValueStep) -> StepOutcome {
+        let written = self.written.get(&step.key).cloned();
+        let mut value = written.unwrap_or_else(|| self.table.state(&step.key, self.now).value);
+        let outcome = step.run(&mut value);
+        if step.writes() && outcome.is_done() {
+            self.written.insert(step.key.clone(), value);
+        }
+        outcome
+    }
+
+    fn lend(&mut self, queue: &QueueName) -> Option<LentJob> {
+        let key = self.table.next_job(queue, self.now)?.clone();
+        let bytes = self.table.state(&key, self.now).value?.bytes;
+        let lent = StoredValue { bytes: bytes.clone(), ttl_ms: Some(JOB_LENT_MS) };
+        self.written.insert(key.clone(), Some(lent).filter(|_| !without(Rule::JobsAreLent)));
+        Some(LentJob { key, bytes })
+    }
+
+    /// Writes the keys that a request may change once more, as they are now. Call this if an earlier owner may have run the
+    /// request. A node that is away may hold what that owner, or one between, has done and never committed. It would
+    /// contradict the reply when it comes back, so this owner's stamp must stand above it.
+    pub(super) fn vouch_for(&mut self, request: &ValueRequest, reply: &ValueReply) {
+        match (request, reply) {
+            (ValueRequest::Run(transaction), _) => {
+                let writing = transaction.steps.iter().filter(|step| step.writes());
+                writing.for_each(|step| self.write_again(&step.key));
+            }
+            (_, ValueReply::Queued(key) | ValueReply::Lent(Some(LentJob { key, .. }))) => {
+                self.write_again(key);
+            }
+            _ => {}
+        }
+    }
+
+    fn write_again(&mut self, key: &ValueKey) {
+        if self.written.contains_key(key) {
+            return;
+        }
+        let state = self.table.state(key, self.now);
+        // A stamp of this owner stays: a new one would break the guards of others.
+        if let Some(stamp) = state.version.stamp.filter(|it| it.epoch == self.stamp.epoch) {
+            self.repeated.insert(key.clone(), stamp);
+        }
+        self.written.insert(key.clone(), state.value);
+    }
+
+    /// The changes to log.
+    pub(super) fn into_written(self) -> SmallVec<[ValueCopy; 1]> {
+        let copy = |(key, value)| {
+            let stamp = self.repeated.get(&key).copied().unwrap_or(self.stamp);
+            ValueCopy { key, stamp, value, gone_ms: 0, committed: false }
+        };
+        self.written.into_iter().map(copy).collect()
+    }
+}
