@@ -13,6 +13,7 @@ use crate::config::{Config, HostPort, PortAddress};
 use crate::memory::Memory;
 use crate::ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
 use crate::protocol::time::WallClock;
+use crate::store::Store;
 
 /// Pause between two looks at a node that isn't ready yet.
 const READY_PAUSE: Duration = Duration::from_millis(50);
@@ -26,6 +27,7 @@ pub(super) struct PortParts<'a> {
     pub(super) ports: Ports,
     pub(super) facts: Arc<dyn NodeFacts>,
     pub(super) memory: Memory,
+    pub(super) store: Store,
     pub(super) wall: WallClock,
     pub(super) redis: RedisAddresses,
 }

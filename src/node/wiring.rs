@@ -51,6 +51,7 @@ use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::time::Millis;
 use crate::pusher::{self, Apps};
+use crate::store::Store;
 use crate::traces::Tracer;
 use crate::upkeep::chronicle::{self, Chronicle};
 use crate::upkeep::data::Data;
@@ -128,6 +129,9 @@ pub(super) async fn start<L: Listener>(
 
     let (mut shards, of_clients) = ShardMailboxes::of_clients(config.client.threads());
     let (api_shard, answers) = shards.add();
+    let (store_shard, replies) = shards.add();
+    let store = Store::new(core.clone(), store_shard, config.slots);
+    tasks.part("replies of the store", store.clone().read_replies(replies));
     let site =
         GatewayWorkerSetup::bind(&ground, mesh.as_ref().map(|mesh| mesh.advertise), &mut shards)?;
     let (site, wanted) = site.unzip();
@@ -187,6 +191,7 @@ pub(super) async fn start<L: Listener>(
         ports: ports.clone(),
         facts: nodes.clone(),
         memory: memory.clone(),
+        store,
         wall: clocks.wall,
         redis: RedisAddresses::new(redis, Vec::new),
     };

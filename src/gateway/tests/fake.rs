@@ -291,7 +291,7 @@ impl State {
                 Some(Reply::Read(Answer::Attributes(wanted.collect()).into()))
             }
             Ask::Read(_)
-            | Ask::Operation(Body::Show { .. } | Body::RemoveHistory)
+            | Ask::Operation(Body::Show { .. } | Body::RemoveHistory | Body::Values(_))
             | Ask::Heed(_)
             | Ask::Order(_) => {
                 panic!("only the API asks that")
