@@ -5,7 +5,7 @@ use std::fmt;
 use orbweb::ownership::owner::Counts;
 
 /// Rare things that must happen in a set of runs; otherwise it has shown nothing about them.
-const MARKS: [&str; 35] = [
+const MARKS: [&str; 37] = [
     "acknowledged when on disks",
     "attributes read",
     "claim incomplete",
@@ -39,6 +39,8 @@ const MARKS: [&str; 35] = [
     "snapshot, then tail",
     "stray adopted",
     "subscribed and published in one breath",
+    "subscriber told of a gap",
+    "subscribers counted exactly",
     "taught before up",
     "user changed",
 ];

@@ -23,6 +23,9 @@ pub(crate) enum Scenario {
     /// Nodes that serve applications of GatewayWorker die, pause, restart and leave. Workers must hear once of each
     /// client of a dead node that it is gone.
     Closings,
+    /// Processes subscribe and publish on the bus, while letters get lost, links break, and nodes die and join. Each
+    /// subscriber must get each message once and in order, or be told that it didn't.
+    Bus,
     /// Whole nodes: nothing bad happens.
     Smoke,
     /// Whole nodes: owners lose their power, and come back after repair.
@@ -99,8 +102,15 @@ pub(crate) enum Scenario {
 
 impl Scenario {
     /// The scenarios of the cores.
-    pub(crate) const CORES: [Self; 6] =
-        [Self::Moves, Self::Crashes, Self::Storms, Self::Chaos, Self::Blackouts, Self::Closings];
+    pub(crate) const CORES: [Self; 7] = [
+        Self::Moves,
+        Self::Crashes,
+        Self::Storms,
+        Self::Chaos,
+        Self::Blackouts,
+        Self::Closings,
+        Self::Bus,
+    ];
     /// The scenarios of whole nodes, without [`Self::Fifty`], which takes ten times as long.
     pub(crate) const WHOLE: [Self; 35] = [
         Self::Smoke,

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use clap::Parser;
 
+use crate::bus;
 use crate::closings;
 use crate::options::{Arguments, Swarm};
 use crate::outcome::Outcome;
@@ -137,6 +138,7 @@ pub(crate) fn command(arguments: &str, without: Option<&str>) -> String {
 fn title(scenario: Scenario, seed: u64) -> String {
     match scenario {
         Scenario::Closings => format!("{scenario}, seed {seed}: {:?}", closings::Plan::draw(seed)),
+        Scenario::Bus => format!("{scenario}, seed {seed}: {:?}", bus::BusPlan::draw(seed)),
         _ => format!("{scenario}, seed {seed}: {:?}", Swarm::draw(scenario, seed)),
     }
 }
@@ -145,6 +147,7 @@ fn run(scenario: Scenario, seed: u64, trace: u8) -> anyhow::Result<Outcome> {
     let timeline = Timeline::new(trace);
     let verdict = panic::catch_unwind(AssertUnwindSafe(|| match scenario {
         Scenario::Closings => closings::run(seed, timeline.clone()),
+        Scenario::Bus => bus::run(seed, timeline.clone()),
         _ => World::new(Swarm::draw(scenario, seed), seed, timeline.clone()).run(),
     }));
     verdict.unwrap_or_else(|_| Err(anyhow::anyhow!("it panicked"))).map_err(|broken| {

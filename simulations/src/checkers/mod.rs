@@ -14,6 +14,7 @@ pub(crate) mod events;
 pub(crate) mod holders;
 pub(crate) mod in_order;
 pub(crate) mod kept;
+pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod once;
 pub(crate) mod one_part;

@@ -71,7 +71,10 @@ impl Switchboard {
         let mut letters = Vec::new();
         for (node, partner) in &mut self.partners {
             if partner.is_hopeless(|| !self.memory.has_room(0)) {
-                tracing::warn!(%node, bytes = partner.line.bytes(), "bus.messages_dropped");
+                // Once is enough while it confirms nothing.
+                if partner.line.confirmed() > 0 {
+                    tracing::warn!(%node, "bus.messages_dropped");
+                }
                 self.lines += 1;
                 self.given_up += u64::from(partner.renew(self.lines));
                 partner.greet(&self.table);
