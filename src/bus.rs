@@ -5,10 +5,12 @@
 //! The messages of one sender keep their order, also across names.
 //!
 //! [`switchboard`] decides, without a clock or a socket. This file puts it behind a lock, for the doors and the links.
+//! `sharing` joins one namespace of channels to it, if the operator wants that.
 mod inbox;
 mod letters;
 mod message;
 mod metrics;
+mod sharing;
 mod subscriber;
 pub mod switchboard;
 #[cfg(test)]
@@ -33,6 +35,8 @@ pub use message::{
     TopicKind,
 };
 pub use metrics::BusMetrics;
+use sharing::SharingDesk;
+pub use sharing::{ChannelRules, SharedNamespace, SharedSpace};
 pub use subscriber::BusSubscriber;
 pub use switchboard::BusMembers;
 use switchboard::Switchboard;
@@ -56,6 +60,14 @@ struct SharedBus {
 struct BusState {
     board: Switchboard,
     inboxes: BusInboxes,
+    /// `None` unless a namespace is shared.
+    desk: Option<SharingDesk>,
+}
+
+impl BusState {
+    fn note_subscribers(&mut self, topic: BusTopic<'_>) {
+        self.desk.iter_mut().for_each(|desk| desk.note_subscribers(topic));
+    }
 }
 
 impl Bus {
@@ -73,7 +85,11 @@ impl Bus {
     fn around(board: Switchboard, memory: Memory) -> Self {
         Self(Arc::new(SharedBus {
             has_room: AtomicBool::new(board.has_room()),
-            state: Mutex::new(BusState { board, inboxes: BusInboxes::new(memory.clone()) }),
+            state: Mutex::new(BusState {
+                board,
+                inboxes: BusInboxes::new(memory.clone()),
+                desk: None,
+            }),
             memory,
             roomy: Notify::new(),
             settled: watch::Sender::new(0),
@@ -113,7 +129,10 @@ impl Bus {
     /// subscriber counts once for the name, and once for each of its patterns that fits. Wait for [`Self::room`] first.
     pub fn publish(&self, space: BusSpace, name: &[u8], payload: &[u8]) -> Result<u64, BusError> {
         let message = BusMessage::new(space, name, payload, &self.0.memory)?;
-        Ok(self.change(|state| state.board.publish(&message, Instant::now(), &mut state.inboxes)))
+        Ok(self.change(|state| {
+            state.desk.iter_mut().for_each(|desk| desk.note_message(&message));
+            state.board.publish(&message, Instant::now(), &mut state.inboxes)
+        }))
     }
 
     /// Sends a message to one subscriber of the name in the whole cluster, in turn. Returns whether there is one.
@@ -130,11 +149,14 @@ impl Bus {
     /// Makes a round trip to all living nodes. Then they know the subscriptions that began or ended here before the call,
     /// and this node knows theirs. A door waits for it before it answers a subscription, and before it counts.
     pub async fn settle(&self) {
-        let round = self.change(|state| {
+        let (round, channels) = self.change(|state| {
             let round = state.board.ask();
             self.note_settled(&state.board);
-            round
+            (round, state.desk.as_ref().and_then(SharingDesk::caught_up))
         });
+        if let Some(channels) = channels {
+            channels.await;
+        }
         // The bus holds the sender, so the wait ends only with the round.
         _ = self.0.settled.subscribe().wait_for(|settled| *settled >= round).await;
     }
@@ -167,7 +189,7 @@ impl Bus {
     fn change<T>(&self, change: impl FnOnce(&mut BusState) -> T) -> T {
         let mut state = self.state();
         let result = change(&mut state);
-        self.note_room(&state.board);
+        self.note_room(&state);
         let is_busy = state.board.is_busy();
         drop(state);
         if is_busy {
@@ -176,8 +198,9 @@ impl Bus {
         result
     }
 
-    fn note_room(&self, board: &Switchboard) {
-        let has_room = board.has_room();
+    fn note_room(&self, state: &BusState) {
+        let has_room =
+            state.board.has_room() && state.desk.as_ref().is_none_or(SharingDesk::has_room);
         if self.has_room() != has_room {
             self.0.has_room.store(has_room, Ordering::Relaxed);
             self.0.roomy.notify_waiters();

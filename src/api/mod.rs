@@ -19,6 +19,7 @@ use crate::hooks::Hooks;
 use crate::intake;
 use crate::mailbox::{CoreSender, ShardReceiver};
 use crate::memory::Memory;
+use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::time::WallClock;
 use crate::traces::Tracer;
 
@@ -157,6 +158,11 @@ impl Api {
             attempts: self.attempts.clone(),
             secured: self.secured,
         })
+    }
+
+    /// The options of a channel by the present configuration, and the bytes that a publication may have.
+    pub fn channel_rules(&self, channel: &Channel) -> Option<(ChannelOptions, usize)> {
+        Some((self.owners.channels.of(channel)?.options(), self.message_bytes_max))
     }
 
     /// Completes calls as replies arrive in the mailbox of the API's shard. Ends when the mailbox

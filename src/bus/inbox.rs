@@ -39,8 +39,8 @@ pub enum CutOff {
     /// Too much waited for it.
     #[error("the subscriber reads too slowly: too many messages waited for it")]
     Slow,
-    /// Another node has given up messages for this one.
-    #[error("messages of another node were lost, because that node couldn't reach this one")]
+    /// Another node has given up messages for this one, or the owner of a shared channel is out of reach.
+    #[error("messages for the subscriber were lost, because nodes couldn't reach each other")]
     Skipped,
 }
 

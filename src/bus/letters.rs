@@ -51,10 +51,10 @@ impl Bus {
     }
 
     fn due_letters(&self) -> (Vec<(Incarnation, BusLetter)>, bool) {
-        let board = &mut self.state().board;
-        let letters = board.letters(Instant::now());
-        self.note_room(board);
-        self.note_settled(board);
-        (letters, board.is_busy())
+        let mut state = self.state();
+        let letters = state.board.letters(Instant::now());
+        self.note_room(&state);
+        self.note_settled(&state.board);
+        (letters, state.board.is_busy())
     }
 }

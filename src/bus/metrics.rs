@@ -17,6 +17,7 @@ impl Collector for BusMetrics {
         let state = self.0.state();
         let (figures, delivered, cut_off) =
             (state.board.figures(), state.inboxes.delivered, state.inboxes.cut_off);
+        let unshared = state.desk.as_ref().map_or(0, |desk| desk.unshared);
         drop(state);
         let counters = [
             (
@@ -38,6 +39,11 @@ impl Collector for BusMetrics {
                 "orbweb_bus_given_up",
                 "how often this node dropped the messages for a node that was stuck or missing",
                 figures.given_up,
+            ),
+            (
+                "orbweb_bus_unshared",
+                "messages of processes in the shared namespace that didn't become publications",
+                unshared,
             ),
         ];
         for (name, help, value) in counters {

@@ -31,8 +31,10 @@ impl BusSubscriber {
         if self.has(topic) {
             return Ok(false);
         }
-        let name =
-            self.bus.change(|state| state.board.subscribe(self.key, topic, Instant::now()))?;
+        let name = self.bus.change(|state| {
+            state.note_subscribers(topic);
+            state.board.subscribe(self.key, topic, Instant::now())
+        })?;
         Ok(self.topics[topic.space as usize][topic.kind as usize].insert(name))
     }
 
@@ -40,7 +42,10 @@ impl BusSubscriber {
     pub fn unsubscribe(&mut self, topic: BusTopic<'_>) -> bool {
         let had = self.topics[topic.space as usize][topic.kind as usize].remove(topic.name);
         if had {
-            self.bus.change(|state| state.board.unsubscribe(self.key, topic));
+            self.bus.change(|state| {
+                state.note_subscribers(topic);
+                state.board.unsubscribe(self.key, topic);
+            });
         }
         had
     }
@@ -87,7 +92,9 @@ impl Drop for BusSubscriber {
             for space in BusSpace::ALL {
                 for kind in TopicKind::ALL {
                     for name in self.set(space, kind) {
-                        state.board.unsubscribe(self.key, BusTopic { space, kind, name });
+                        let topic = BusTopic { space, kind, name };
+                        state.note_subscribers(topic);
+                        state.board.unsubscribe(self.key, topic);
                     }
                 }
             }

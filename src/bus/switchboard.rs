@@ -191,6 +191,15 @@ impl Switchboard {
         listeners.map_or(0, |listeners| listeners.count(|node| counts(&self.partners, node)))
     }
 
+    /// The subscribers of a topic on this node.
+    pub fn subscribers_here(
+        &self,
+        topic: BusTopic<'_>,
+    ) -> impl Iterator<Item = SubscriberKey> + use<'_> {
+        let listeners = self.table.of(topic.space, topic.kind).get(topic.name);
+        listeners.into_iter().flat_map(|listeners| listeners.here.iter().copied())
+    }
+
     /// The names or patterns that have subscribers on the nodes that answer, in order.
     pub fn topics(&self, space: BusSpace, kind: TopicKind) -> Vec<Bytes> {
         let all = self.table.of(space, kind).iter();

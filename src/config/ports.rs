@@ -1,4 +1,4 @@
-//! Settings of the ports for an application's own processes: `[redis]` and `[workerman]`.
+//! Settings of the ports for an application's own processes: `[redis]`, `[workerman]` and `[processes]`.
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -71,6 +71,8 @@ pub struct PortsConfig {
     pub redis: RedisConfig,
     /// The ports for Workerman's Channel and GlobalData.
     pub workerman: WorkermanConfig,
+    /// The namespace whose channels processes share with clients.
+    pub shared_namespace: Option<String>,
 }
 
 /// The port that speaks Redis' protocol.
@@ -220,7 +222,14 @@ impl PortsConfig {
 
 impl Config {
     pub(super) fn port_conflicts(&self, found: &mut Vec<String>) {
-        let PortsConfig { redis, workerman } = &self.ports;
+        let PortsConfig { redis, workerman, shared_namespace } = &self.ports;
+        if let Some(name) = shared_namespace
+            && !self.channels.namespaces.contains_key(name)
+        {
+            found.push(format!(
+                "`processes.shared_namespace` is {name:?}, and there is no such namespace: add the table `[namespaces.{name}]`"
+            ));
+        }
         found.extend(redis.exposure_at(redis.listen.as_ref()));
         if redis.api_keys && self.api.keys.is_empty() && self.api.keys_file.is_none() {
             found.push(
@@ -294,6 +303,13 @@ mod tests {
             assert!(conflicts(&[public]).contains("`workerman.listen_anywhere`"));
             assert_eq!(conflicts(&[public, ("workerman.listen_anywhere", "true")]), "");
         }
+    }
+
+    #[test]
+    fn the_shared_namespace_must_exist() {
+        assert!(
+            conflicts(&[("processes.shared_namespace", "chat")]).ends_with("`[namespaces.chat]`")
+        );
     }
 
     #[test]

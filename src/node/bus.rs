@@ -1,14 +1,44 @@
-//! Connects the bus with the other nodes: tells it who they are, and carries its letters.
+//! Connects the bus with the other nodes: tells it who they are, and carries its letters. Also joins it to the shared
+//! namespace.
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use super::started::Started;
-use crate::bus::{Bus, BusMembers};
+use super::wiring::Ground;
+use crate::api::Api;
+use crate::bus::{Bus, BusMembers, BusSpace, SharedNamespace, SharedSpace};
+use crate::delivery::event::ShardId;
+use crate::mailbox::ShardReceiver;
 use crate::membership::snapshot::LiveMember;
 use crate::membership::{Membership, Snapshot};
 use crate::peers::Peers;
 use crate::protocol::peer::{Lane, PeerFrame};
+
+/// The protocols whose processes share `processes.shared_namespace` with clients.
+const SHARED_SPACES: &[SharedSpace] =
+    &[SharedSpace::plain(BusSpace::Redis, "redis"), crate::workerman::SHARED_SPACE];
+
+/// Shares `processes.shared_namespace`, if it is set, in the name of a shard.
+pub(super) fn share(
+    ground: &Ground,
+    api: Arc<ArcSwap<Api>>,
+    (shard, mailbox): (ShardId, ShardReceiver),
+    tasks: &mut Started,
+) {
+    let Some(name) = ground.config.ports.shared_namespace.clone() else { return };
+    let namespace = SharedNamespace {
+        name,
+        spaces: SHARED_SPACES,
+        rules: Box::new(move |channel| api.load().channel_rules(channel)),
+        core: ground.core.clone(),
+        shard,
+        mailbox,
+        wall: ground.clocks.wall,
+    };
+    tasks.part("shared namespace", ground.bus.share(namespace));
+}
 
 pub(super) fn connect(bus: &Bus, peers: &Peers, membership: &Membership, tasks: &mut Started) {
     tasks.part("members of the bus", follow(bus.clone(), membership.snapshots()));

@@ -23,6 +23,7 @@ const SHARED: &[&str] = &[
     "events.",
     "pusher.",
     "redis.sentinel_name",
+    "processes.shared_namespace",
     "message_max",
     "degraded",
     "partition",

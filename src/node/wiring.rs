@@ -132,6 +132,7 @@ pub(super) async fn start<L: Listener>(
     let (store_shard, replies) = shards.add();
     let store = Store::new(core.clone(), store_shard, config.slots);
     tasks.part("replies of the store", store.clone().read_replies(replies));
+    let sharing = shards.add();
     let site =
         GatewayWorkerSetup::bind(&ground, mesh.as_ref().map(|mesh| mesh.advertise), &mut shards)?;
     let (site, wanted) = site.unzip();
@@ -169,6 +170,7 @@ pub(super) async fn start<L: Listener>(
     let reports = Reports::default();
     let telling = Telling { hooks: &hook_stats, reports: &reports };
     let api = serve_backends(&ground, &facts, metrics, telling, shard, events, &mut tasks)?;
+    super::bus::share(&ground, api.clone(), sharing, &mut tasks);
 
     let post = Arc::new(Post::new(id.incarnation, peers.clone(), outlook.clone()));
     let nodes: Arc<dyn NodeFacts> = facts.clone();

@@ -4,7 +4,7 @@ use crate::config::Config;
 
 const CONNECTIONS_ALLOWED: &str = "a whole number from 1";
 
-/// The keys of `[redis]` and `[workerman]`.
+/// The keys of `[redis]`, `[workerman]` and `[processes]`.
 pub(super) const PORTS: &[Knob<Config>] = &knobs_of! { Config;
     redis.listen at ports.redis.listen:
         "Where your processes reach this node as their Redis, such as 6379. An address that other machines reach needs `redis.password` or `redis.api_keys`. A Unix socket is open to the node's user and group. Default: none, the port is closed.";
@@ -35,4 +35,6 @@ pub(super) const PORTS: &[Knob<Config>] = &knobs_of! { Config;
     workerman.connections_max at ports.workerman.limits.connections_max:
         "Maximum number of connections at each of the two.",
         CONNECTIONS_ALLOWED, |count| *count > 0;
+    processes.shared_namespace at ports.shared_namespace:
+        "A namespace whose channels your processes share with clients. What a process publishes to `NAMESPACE:x` at these ports also reaches the clients of that channel, and the channel's publications reach the processes that have subscribed to its name. The same on all nodes. Default: none.";
 };

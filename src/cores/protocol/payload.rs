@@ -80,7 +80,7 @@ fn base64_of(carried: &[u8]) -> Option<&[u8]> {
 }
 
 /// Appends the bytes that were published.
-pub(super) fn write_published(out: &mut Vec<u8>, carried: &[u8]) {
+pub fn write_published(out: &mut Vec<u8>, carried: &[u8]) {
     let start = out.len();
     if base64_of(carried).is_none_or(|text| STANDARD.decode_vec(text, out).is_err()) {
         out.truncate(start);
