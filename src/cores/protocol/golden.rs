@@ -5,6 +5,8 @@
 //! file of the newest version.
 //! Nodes never send these to a node that speaks an older version of the protocol: see
 //! [`super::link::PROTOCOL_MAX`].
+mod values;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Write as _};
 use std::sync::Arc;
@@ -315,17 +317,14 @@ fn requests() -> Vec<PeerFrame> {
     let mut frames = vec![publish(None), publish(Some("key-1".into())), remove, show];
     let user_changes = user_changes().into_iter();
     frames.extend(user_changes.map(|change| operation(inbox(), Body::User(change))));
-    frames.extend(queries().into_iter().map(|query| PeerFrame::Ask {
-        number: 5,
-        slot,
-        epoch,
-        channel: channel(),
-        options,
-        query,
+    frames.extend(values::bodies().into_iter().map(|body| operation(channel(), body)));
+    frames.extend([queries(), values::queries()].concat().into_iter().map(|query| {
+        PeerFrame::Ask { number: 5, slot, epoch, channel: channel(), options, query }
     }));
-    frames.extend(answers().into_iter().map(|answer| PeerFrame::Answer { number: 5, answer }));
+    let answers = [answers(), values::answers()].concat();
+    frames.extend(answers.into_iter().map(|answer| PeerFrame::Answer { number: 5, answer }));
     let result = |outcome| PeerFrame::Result { slot, number: 70_000, outcome };
-    frames.extend(outcomes().into_iter().map(result));
+    frames.extend([outcomes(), values::outcomes()].concat().into_iter().map(result));
     let interest = SlotInterest {
         slot,
         channels: vec![ChannelInterest {
@@ -426,6 +425,7 @@ fn ownership() -> Vec<PeerFrame> {
     let tail_4 = SlotTail { changes: changes_with_events(), ..tail.clone() };
     let key = Change::Key { channel: channel(), key: "key-1".into(), operation: OPERATION };
     let tail_5 = SlotTail { changes: vec![key.into()], ..tail.clone() };
+    let tail_6 = SlotTail { changes: values::changes(), ..tail.clone() };
     let ack = TailAck { slot, term: 7, from: 1, index: 9, behind: false, shown_after: 8 };
     let followed = FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true };
     vec![
@@ -460,6 +460,13 @@ fn ownership() -> Vec<PeerFrame> {
             copies: vec![copy_with_details()],
             last: true,
         },
+        PeerFrame::Pulled {
+            claim: 4,
+            pull: 6,
+            number: 0,
+            copies: vec![values::copy()],
+            last: true,
+        },
         PeerFrame::PulledAck { pull: 6, number: 1 },
         PeerFrame::Stray { slots: vec![digest] },
         PeerFrame::Kept { slots: vec![KeptSlot { slot, digest: 99, whole: true }] },
@@ -468,6 +475,7 @@ fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Replicate { tails: vec![tail_3] },
         PeerFrame::Replicate { tails: vec![tail_4] },
         PeerFrame::Replicate { tails: vec![tail_5] },
+        PeerFrame::Replicate { tails: vec![tail_6] },
         PeerFrame::Replicated { slots: vec![ack] },
         PeerFrame::Fenced { slots: vec![SlotEpoch { slot, epoch: EPOCH }] },
         PeerFrame::Follow { slots: vec![followed] },
@@ -622,6 +630,7 @@ fn frames_between_cores_are_those_of_released_versions() {
     assert_all_shown::<Found>(&encoded);
     assert_all_shown::<Detail>(&encoded);
     assert_all_shown::<ErrorCode>(&encoded);
+    values::assert_shown(&encoded);
 }
 
 #[test]
