@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::facts::MemberState;
+use super::older::OlderNodes;
 use super::snapshot::Snapshot;
 use crate::memory::Headroom;
 use crate::ownership::outlook::Outlook;
@@ -71,7 +72,7 @@ pub fn outlook(
         },
     );
     Outlook {
-        has_older_nodes: false,
+        has_older_nodes: snapshot.members.iter().any(|member| member.is_older()),
         placement: cache.placement(view, slots),
         planned: cache.placement(&planned, slots),
         view: view.clone(),
@@ -90,17 +91,24 @@ pub struct Lookout {
     cache: PlacementCache,
     last: Option<Arc<Outlook>>,
     partial_since: Option<Millis>,
+    older: OlderNodes,
 }
 
 impl Lookout {
     /// A lookout that has seen nothing yet.
     pub fn new(slots: u16, gate: ServingGate) -> Self {
-        Self { slots, gate, cache: PlacementCache::default(), last: None, partial_since: None }
+        let (cache, older) = Default::default();
+        Self { slots, gate, cache, last: None, partial_since: None, older }
     }
 
     /// The node begins with the stable membership that it had before all nodes were down.
     pub fn remember(&mut self, stable: BTreeSet<NodeName>) {
         self.gate.remember(stable);
+    }
+
+    /// Older nodes are refused, so those that are gone won't come back.
+    pub fn forget_older_nodes(&mut self) {
+        self.older.forget();
     }
 
     /// The stable membership, in order.
@@ -116,10 +124,12 @@ impl Lookout {
         repaired: bool,
         now: Millis,
     ) -> Option<Arc<Outlook>> {
+        let has_older_nodes = self.older.observe(snapshot, now);
         if self.waits_for_all(snapshot, now) {
             return None;
         }
         let seen = outlook(snapshot, self.slots, repaired, now, &mut self.gate, &mut self.cache);
+        let seen = Outlook { has_older_nodes, ..seen };
         if self.last.as_ref().is_some_and(|last| is_same(last, &seen)) {
             return None;
         }
@@ -154,6 +164,7 @@ fn is_same(one: &Outlook, other: &Outlook) -> bool {
         && one.live == other.live
         && one.copies == other.copies
         && one.serving == other.serving
+        && one.has_older_nodes == other.has_older_nodes
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ pub(crate) fn live_member(name: &str, incarnation: u128) -> LiveMember {
             slots: 16384,
             weight: 1,
             room: Headroom::Enough,
+            holds_values: false,
             gatewayworker: None,
             redis: None,
             gateways: vec![],

@@ -140,7 +140,7 @@ pub(super) async fn take<L: Listener>(
         news.clone(),
         ground.clocks.cores,
     );
-    node.tasks.part("outlook", task.run(membership.snapshots()));
+    node.tasks.part("outlook", task.run(membership.snapshots(), membership.values_setter()));
     let (stats, moves) = (node.gateway.stats(), node.gateway.moves());
     let even_out = EvenOut::new(facts.clone(), stats, moves, membership.snapshots());
     node.tasks.part("even out", even_out.run());

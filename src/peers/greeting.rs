@@ -140,7 +140,7 @@ impl Greeting<'_> {
                 links,
             });
         }
-        Ok(version)
+        self.mesh.too_old(&hello.node, version).map_or(Ok(version), refuse)
     }
 
     fn certified(&self) -> Result<CertifiedNode, Unmet> {
