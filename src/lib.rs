@@ -23,6 +23,7 @@
 //! - [`store`]: the values and queues of the cluster, for shells.
 //! - [`mailbox`]: the queues between shells and cores.
 //! - [`log`] and [`outlet`]: output that never holds a node up.
+//! - `php`: reads and writes values as PHP serializes them.
 //! - [`plain`]: words of others, so that they can neither command a terminal nor begin a line of the log.
 //! - [`tasks`]: starts all tasks and threads, so that none ends unnoticed.
 //! - [`traces`]: follows some publications, for a collector of OpenTelemetry.
@@ -62,6 +63,7 @@ pub mod memory;
 pub mod node;
 pub mod outbox_table;
 pub mod outlet;
+mod php;
 pub mod plain;
 pub mod ports;
 pub mod pusher;

@@ -6,10 +6,10 @@ use axum::http::header::{SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKE
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use httparse::{Header, Request, Status};
 
-use super::php::Writer;
 use super::query::Parameters;
 use crate::gateway::TurnedAway;
 use crate::gateway::upgrade::{self, NoUpgrade};
+use crate::php::Writer;
 
 /// Longest request; browsers send cookies.
 pub(super) const REQUEST_BYTES_MAX: usize = 16 * 1024;

@@ -1,7 +1,7 @@
 //! Parameters of a request as PHP sees them: `a[x][]=1` is an array within an array. Cookies are read in the same way.
 use percent_encoding::percent_decode;
 
-use super::php::Writer;
+use crate::php::Writer;
 
 /// Most parameters that are read. PHP has the same limit.
 const PARAMETERS_MAX: usize = 1000;

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Client, Directory, Name};
 use crate::gateway::backlog::REPLY_BYTES_MAX;
-use crate::gatewayworker::php::Writer;
 use crate::gatewayworker::request::{Field, PhpQuestion, Select, Which};
+use crate::php::Writer;
 
 /// Longest piece of an answer that goes to another node at once.
 const PIECE_BYTES: usize = 512 * 1024;

@@ -2,9 +2,9 @@
 //!
 //! PHP numbers the values in the order in which they are written, from 1; keys don't count. `r:N;` is the same
 //! object as value N, and counts as a value itself. `R:N;` is a reference to value N, and doesn't count.
-use std::str;
-
 use thiserror::Error;
+
+use crate::php::PhpCursor;
 
 /// Deepest nesting.
 pub(super) const DEPTH_MAX: usize = 128;
@@ -47,9 +47,9 @@ pub(super) enum Place {
 
 impl<'a> Graph<'a> {
     pub(in crate::gatewayworker) fn read(text: &'a [u8]) -> Result<Self, Unreadable> {
-        let mut reader = Reader { text, at: 0, values: Vec::new() };
+        let mut reader = Reader { cursor: PhpCursor::new(text), values: Vec::new() };
         let read = reader.value(0);
-        let whole = read == Some(Place::Here(1)) && reader.at == text.len();
+        let whole = read == Some(Place::Here(1)) && reader.cursor.peek().is_none();
         let count = reader.values.len();
         let sound = |number: &usize| (1..=count).contains(number);
         let linked = reader.values.iter().all(|value| match value {
@@ -62,7 +62,7 @@ impl<'a> Graph<'a> {
         });
         match whole && linked {
             true => Ok(Self { values: reader.values }),
-            false => Err(Unreadable { at: reader.at }),
+            false => Err(Unreadable { at: reader.cursor.at() }),
         }
     }
 
@@ -81,119 +81,51 @@ impl<'a> Graph<'a> {
 }
 
 struct Reader<'a> {
-    text: &'a [u8],
-    at: usize,
+    cursor: PhpCursor<'a>,
     values: Vec<Value<'a>>,
 }
 
 impl<'a> Reader<'a> {
     fn value(&mut self, depth: usize) -> Option<Place> {
-        let from = self.at;
-        let kind = *self.text.get(from)?;
+        let (from, kind) = (self.cursor.at(), self.cursor.peek()?);
         if kind == b'R' {
-            return Some(Place::Elsewhere(self.link()?));
+            return Some(Place::Elsewhere(self.cursor.link()?));
         }
         // Takes the number before the values in it do.
         let number = self.values.len() + 1;
         self.values.push(Value::Plain(b""));
         let value = match kind {
-            b'r' => Value::Same(self.link()?),
+            b'r' => Value::Same(self.cursor.link()?),
             b'a' => {
-                self.skip(b"a:")?;
+                self.cursor.skip(b"a:")?;
                 Value::Many { class: None, entries: self.entries(depth)? }
             }
             b'O' => {
-                self.skip(b"O:")?;
-                self.quoted()?;
-                let class = &self.text[from..self.at];
-                self.skip(b":")?;
-                Value::Many { class: Some(class), entries: self.entries(depth)? }
+                Value::Many { class: Some(self.cursor.class()?), entries: self.entries(depth)? }
             }
             b'C' => {
-                self.skip(b"C:")?;
-                self.quoted()?;
-                self.skip(b":")?;
-                let length = self.count(b':')?;
-                self.skip(b"{")?;
-                self.take(length)?;
-                self.skip(b"}")?;
-                Value::Plain(&self.text[from..self.at])
+                self.cursor.class()?;
+                self.cursor.braced()?;
+                Value::Plain(self.cursor.since(from))
             }
-            _ => Value::Plain(self.plain()?),
+            _ => Value::Plain(self.cursor.plain()?),
         };
         self.values[number - 1] = value;
         Some(Place::Here(number))
     }
 
-    /// A value that can't contain others: null, a truth value, a number, a text, or a case of an enum.
-    fn plain(&mut self) -> Option<&'a [u8]> {
-        let from = self.at;
-        match self.text.get(from..from + 2)? {
-            b"s:" | b"E:" => {
-                self.at += 2;
-                self.quoted()?;
-                self.skip(b";")?;
-            }
-            b"N;" => self.at += 2,
-            b"b:" | b"i:" | b"d:" => {
-                let end = self.text[from..].iter().position(|byte| *byte == b';')?;
-                self.at += end + 1;
-            }
-            _ => return None,
-        }
-        Some(&self.text[from..self.at])
-    }
-
     /// `COUNT:{KEY VALUE …}`
     fn entries(&mut self, depth: usize) -> Option<Entries<'a>> {
-        let count = self.count(b':')?;
-        self.skip(b"{")?;
+        let count = self.cursor.opening()?;
         if depth >= DEPTH_MAX {
             return None;
         }
         let mut entries = Vec::new();
         for _ in 0..count {
-            if !matches!(self.text.get(self.at)?, b'i' | b's') {
-                return None;
-            }
-            let key = self.plain()?;
-            entries.push((key, self.value(depth + 1)?));
+            entries.push((self.cursor.key()?, self.value(depth + 1)?));
         }
-        self.skip(b"}")?;
+        self.cursor.skip(b"}")?;
         Some(entries)
-    }
-
-    /// `r:N;` or `R:N;`
-    fn link(&mut self) -> Option<usize> {
-        self.at += 1;
-        self.skip(b":")?;
-        self.count(b';')
-    }
-
-    /// `LENGTH:"TEXT"`
-    fn quoted(&mut self) -> Option<()> {
-        let length = self.count(b':')?;
-        self.skip(b"\"")?;
-        self.take(length)?;
-        self.skip(b"\"")
-    }
-
-    /// A number and the byte behind it.
-    fn count(&mut self, end: u8) -> Option<usize> {
-        let length = self.text[self.at..].iter().take(20).position(|byte| *byte == end)?;
-        let number = str::from_utf8(&self.text[self.at..self.at + length]).ok()?.parse().ok()?;
-        self.at += length + 1;
-        Some(number)
-    }
-
-    fn take(&mut self, length: usize) -> Option<()> {
-        let end = self.at.checked_add(length).filter(|end| *end <= self.text.len())?;
-        self.at = end;
-        Some(())
-    }
-
-    fn skip(&mut self, expected: &[u8]) -> Option<()> {
-        self.text[self.at..].starts_with(expected).then(|| self.at += expected.len())
     }
 }
 

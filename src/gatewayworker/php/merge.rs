@@ -2,8 +2,8 @@
 //! the first, and where both have an array, its entries do so. References and repeated objects stay what they are.
 use std::collections::HashMap;
 
-use super::Writer;
 use super::graph::{Graph, Place, Unreadable, Value};
+use crate::php::Writer;
 
 /// `onto` with the entries of `new`. A value that isn't an array is replaced as a whole.
 pub(in crate::gatewayworker) fn merge(onto: &[u8], new: &[u8]) -> Result<Vec<u8>, Unreadable> {
@@ -45,16 +45,16 @@ impl Merging<'_> {
         let known: HashMap<&[u8], Place> = before.iter().copied().collect();
         let added = after.iter().filter(|(key, _)| !known.contains_key(key));
         let entries: Vec<_> = before.iter().chain(added).collect();
-        self.writer.0.extend(format!("a:{}:{{", entries.len()).bytes());
+        self.writer.raw(format!("a:{}:{{", entries.len()).as_bytes());
         for (key, place) in entries {
-            self.writer.0.extend_from_slice(key);
+            self.writer.raw(key);
             match (known.get(key), replaced.get(key)) {
                 (Some(old), Some(new)) => self.both(*old, *new),
                 (None, _) => self.one((1, *place)),
                 (_, None) => self.one((0, *place)),
             }
         }
-        self.writer.0.push(b'}');
+        self.writer.raw(b"}");
     }
 
     /// Writes a value of one graph.
@@ -69,23 +69,23 @@ impl Merging<'_> {
         };
         if let Some(written) = self.written.get(&(graph, number)) {
             self.count += usize::from(link == 'r');
-            self.writer.0.extend(format!("{link}:{written};").bytes());
+            self.writer.raw(format!("{link}:{written};").as_bytes());
             return;
         }
         self.count += 1;
         self.written.insert((graph, number), self.count);
         match self.graphs[graph].value(number) {
-            Value::Plain(text) => self.writer.0.extend_from_slice(text),
+            Value::Plain(text) => self.writer.raw(text),
             // A value that is the same as one that is itself the same as another; PHP writes none.
             Value::Same(_) => self.writer.null(),
             Value::Many { class, entries } => {
-                self.writer.0.extend_from_slice(class.unwrap_or(b"a"));
-                self.writer.0.extend(format!(":{}:{{", entries.len()).bytes());
+                self.writer.raw(class.unwrap_or(b"a"));
+                self.writer.raw(format!(":{}:{{", entries.len()).as_bytes());
                 for (key, place) in entries {
-                    self.writer.0.extend_from_slice(key);
+                    self.writer.raw(key);
                     self.one((graph, *place));
                 }
-                self.writer.0.push(b'}');
+                self.writer.raw(b"}");
             }
         }
     }

@@ -1,0 +1,119 @@
+//! Values as PHP's `serialize` writes them: [`Writer`] makes new ones, and [`PhpCursor`] steps through those of
+//! applications.
+mod cursor;
+
+use std::io::Write as _;
+
+use bytes::Bytes;
+
+pub(crate) use cursor::PhpCursor;
+
+/// Writes a value.
+#[derive(Debug, Default)]
+pub(crate) struct Writer(Vec<u8>);
+
+impl Writer {
+    /// A value that is written already.
+    pub(crate) fn raw(&mut self, value: &[u8]) {
+        self.0.extend_from_slice(value);
+    }
+
+    pub(crate) fn null(&mut self) {
+        self.0.extend_from_slice(b"N;");
+    }
+
+    pub(crate) fn number(&mut self, number: u64) {
+        self.put(format_args!("i:{number};"));
+    }
+
+    pub(crate) fn text(&mut self, text: &[u8]) {
+        self.put(format_args!("s:{}:\"", text.len()));
+        self.0.extend_from_slice(text);
+        self.0.extend_from_slice(b"\";");
+    }
+
+    /// A key of an array. PHP turns texts that are whole numbers in their shortest form into numbers.
+    pub(crate) fn key(&mut self, key: &[u8]) {
+        match std::str::from_utf8(key) {
+            Ok(text) if is_number(text) => self.put(format_args!("i:{text};")),
+            _ => self.text(key),
+        }
+    }
+
+    /// An array: each entry is written by `write`, key first.
+    pub(crate) fn array<T>(
+        &mut self,
+        entries: impl ExactSizeIterator<Item = T>,
+        mut write: impl FnMut(&mut Self, T),
+    ) {
+        self.put(format_args!("a:{}:{{", entries.len()));
+        entries.for_each(|entry| write(self, entry));
+        self.0.push(b'}');
+    }
+
+    /// An array whose entries are written already.
+    pub(crate) fn array_of<'a>(&mut self, count: u64, written: impl Iterator<Item = &'a Bytes>) {
+        self.put(format_args!("a:{count}:{{"));
+        written.for_each(|entries| self.0.extend_from_slice(entries));
+        self.0.push(b'}');
+    }
+
+    /// An array with the keys 0, 1, 2, …
+    pub(crate) fn list<T>(
+        &mut self,
+        entries: impl ExactSizeIterator<Item = T>,
+        mut write: impl FnMut(&mut Self, T),
+    ) {
+        let mut index = 0;
+        self.array(entries, |writer, entry| {
+            writer.number(index);
+            index += 1;
+            write(writer, entry);
+        });
+    }
+
+    pub(crate) fn done(self) -> Vec<u8> {
+        self.0
+    }
+
+    fn put(&mut self, text: std::fmt::Arguments<'_>) {
+        self.0.write_fmt(text).expect("writing to memory never fails");
+    }
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse::<i64>().is_ok_and(|number| number.to_string() == text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_numbers_where_php_makes_them_so() {
+        for (key, written) in [
+            ("12", "i:12;"),
+            ("-3", "i:-3;"),
+            ("0", "i:0;"),
+            ("012", "s:3:\"012\";"),
+            ("+1", "s:2:\"+1\";"),
+            ("-0", "s:2:\"-0\";"),
+            ("9223372036854775808", "s:19:\"9223372036854775808\";"),
+            ("ä", "s:2:\"ä\";"),
+        ] {
+            let mut writer = Writer::default();
+            writer.key(key.as_bytes());
+            assert_eq!(String::from_utf8(writer.done()).as_deref(), Ok(written));
+        }
+    }
+
+    #[test]
+    fn arrays_count_their_entries() {
+        let mut writer = Writer::default();
+        writer.list([None, Some("a")].into_iter(), |writer, entry| match entry {
+            Some(text) => writer.text(text.as_bytes()),
+            None => writer.null(),
+        });
+        assert_eq!(writer.done(), b"a:2:{i:0;N;i:1;s:1:\"a\";}");
+    }
+}
