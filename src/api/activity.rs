@@ -11,7 +11,8 @@ use super::fields::Params;
 use super::methods::*;
 use super::question::{
     AskedNodes, BUSY, BusyChannel, ClusterEvent, ClusterQuestion, CrowdedChannel, EVENT, HISTORY,
-    HistorySize, NodeSurvey, REFUSALS, ROOM, RefusalCount, SLOW, SlowClient, joined,
+    HistorySize, NodeSurvey, PROCESS, ProcessConnection, REFUSALS, ROOM, RefusalCount, SLOW,
+    SlowClient, joined,
 };
 
 /// Entries in each list of `top`.
@@ -60,6 +61,9 @@ object! {
         need(List(&Object(SLOW), MANY), "Clients with the most to read.");
     refusals: Vec<RefusalCount> = need(List(&Object(REFUSALS), MANY), "Why clients were refused.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    processes: Vec<ProcessConnection> =
+        may(List(&Object(PROCESS), MANY), "Connections of your processes with the most commands.");
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<String> = may(List(&Text, MANY), "Nodes that didn't answer: they aren't counted.");
 }
 
@@ -97,6 +101,7 @@ impl Top {
                     None => drop(refusals.insert(refused.cause.clone(), refused)),
                 }
             }
+            top.processes.extend(survey.processes);
             top.histories.extend(survey.histories);
             top.slow_clients.extend(survey.slow_clients);
         }
@@ -110,6 +115,7 @@ impl Top {
         top.refusals = refusals.into_values().collect();
         greatest(&mut top.busiest, |it| it.per_minute);
         greatest(&mut top.rooms, |it| it.clients);
+        greatest(&mut top.processes, |it| it.commands);
         greatest(&mut top.histories, |it| it.bytes);
         greatest(&mut top.slow_clients, |it| it.unread_bytes);
         greatest(&mut top.refusals, |it| (it.lately, it.count));

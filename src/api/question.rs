@@ -79,6 +79,23 @@ pub struct NodeSurvey {
     pub slow_clients: Vec<SlowClient>,
     /// Refusals by cause.
     pub refusals: Vec<RefusalCount>,
+    /// Connections of processes that have sent the most commands.
+    #[serde(default)]
+    pub processes: Vec<ProcessConnection>,
+}
+
+object! {
+    /// A connection of an application's own process.
+    pub ProcessConnection, PROCESS:
+    protocol: String = need(Text, "`redis`, `channel` or `global_data`.");
+    node: NodeName = need(Text, "Its node.");
+    address: String = need(Text, "The address of the process, or `unix`.");
+    name: String = need(Text, "The name that it gave itself, or empty.");
+    library: String = need(Text, "Its library, as it says, or empty.");
+    key: String = need(Text, "The name of the API key with which it logged in, or empty.");
+    age_s: u64 = need(Count, "Seconds since it connected.");
+    commands: u64 = need(Count, "Commands that it has sent since then.");
+    unread_bytes: u64 = need(Count, "Bytes that wait for it.");
 }
 
 object! {

@@ -43,6 +43,9 @@ object! {
     link_versions: BTreeMap<u16, u32> =
         need(Map(&Count), "The number of links for each version that they speak.");
     connections: u64 = need(Count, "Its connections.");
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    ports: BTreeMap<String, u64> =
+        may(Map(&Count), "Connections of your processes, for each protocol that has a port.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     users: Option<u64> = may(Count, "Their users.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -104,6 +107,7 @@ impl NodeReport {
             links: 0,
             link_versions: BTreeMap::new(),
             connections: 0,
+            ports: BTreeMap::new(),
             users: None,
             subscriptions: None,
             channels: None,

@@ -64,6 +64,7 @@ fn report() -> NodeReport {
         links: 0,
         link_versions: BTreeMap::new(),
         connections: 4,
+        ports: [("redis".to_owned(), 3)].into(),
         users: Some(2),
         subscriptions: None,
         channels: None,
@@ -126,6 +127,10 @@ impl NodeFacts for Facts {
                 "slow_clients": [
                     {"client": "c", "user": "u", "node": "n1", "unread_bytes": 7, "stuck": false}
                 ],
+                "processes": [{
+                    "protocol": "redis", "node": "n1", "address": "unix", "name": "", "library": "",
+                    "key": "", "age_s": 1, "commands": 2, "unread_bytes": 0
+                }],
                 "refusals": [
                     {"cause": "origin", "fault": "it may not", "count": 2, "lately": 1, "detail": "why"}
                 ],

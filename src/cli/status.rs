@@ -130,6 +130,11 @@ fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> 
         let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
         writeln!(out, "{}", in_line(cells.collect::<Vec<_>>().join("  ").trim_end()))?;
     }
+    for node in nodes.iter().filter(|node| !node.ports.is_empty()) {
+        let counts = node.ports.iter().map(|(protocol, count)| format!("{count} {protocol}"));
+        let counts = counts.collect::<Vec<_>>().join(", ");
+        writeln!(out, "processes at {}: {}", node.name, in_line(&counts))?;
+    }
     for fault in cluster_faults::faults(nodes) {
         writeln!(out, "warning: {}", in_line(&fault))?;
     }

@@ -331,6 +331,7 @@ impl NodeFacts for LocalFacts {
             links: links.len() as u32,
             link_versions,
             connections: gateway.map_or(0, |stats| stats.connections.get()),
+            ports: informant.map(|it| it.processes()).unwrap_or_default(),
             users: None,
             subscriptions: None,
             channels: Some(status.channels),

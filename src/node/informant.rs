@@ -1,4 +1,5 @@
 //! Answers the questions that people ask about the cluster, for this node and for others that pass them on.
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use crate::api::question::{ClusterQuestion, NodeKnowledge, SubscribedClient, Use
 use crate::api::{Departure, DepartureStage};
 use crate::gateway::{Attendance, GatewayStats};
 use crate::memory::{Memory, Part};
+use crate::ports::{PortProtocol, Ports};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::NodeName;
 use crate::upkeep::chronicle::Chronicle;
@@ -29,6 +31,7 @@ pub(super) struct Informant {
     pub(super) chronicle: Arc<Chronicle>,
     pub(super) departure: Departure,
     pub(super) memory: Memory,
+    pub(super) ports: Ports,
     pub(super) published: Arc<PublishedKeys>,
 }
 
@@ -36,6 +39,12 @@ impl Informant {
     /// Bytes that all parts of the node take.
     pub(super) fn memory_bytes(&self) -> u64 {
         Part::ALL.iter().map(|part| self.memory.used_by(*part)).sum()
+    }
+
+    /// The connections of processes, by protocol.
+    pub(super) fn processes(&self) -> BTreeMap<String, u64> {
+        let count = |it: PortProtocol| (it.name().to_owned(), self.ports.connections(it));
+        self.ports.protocols().map(count).collect()
     }
 
     /// This node's own knowledge of a user and a channel.

@@ -343,6 +343,7 @@ fn inform<L: Listener>(ground: &Ground, node: &mut Node<L>, facts: &LocalFacts, 
         search: node.gateway.search(),
         gateway: gateway.clone(),
         chronicle: chronicle.clone(),
+        ports: node.ports.clone(),
         last: Mutex::default(),
     };
     facts.set_informant(Informant {
@@ -354,6 +355,7 @@ fn inform<L: Listener>(ground: &Ground, node: &mut Node<L>, facts: &LocalFacts, 
         chronicle: chronicle.clone(),
         departure: facts.departure(),
         memory: memory.clone(),
+        ports: node.ports.clone(),
         published: node.published.clone(),
     });
     let sources = chronicle::Sources {

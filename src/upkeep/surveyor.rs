@@ -8,11 +8,13 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::api::question::{
-    BusyChannel, CrowdedChannel, HistorySize, NodeSurvey, RefusalCount, SlowClient,
+    BusyChannel, CrowdedChannel, HistorySize, NodeSurvey, ProcessConnection, RefusalCount,
+    SlowClient,
 };
 use crate::delivery::survey::{Survey, Tally};
 use crate::engine::Visitor;
 use crate::gateway::{self, GatewayStats, Search};
+use crate::ports::Ports;
 use crate::protocol::ids::{NodeName, Slot};
 use crate::tasks;
 use crate::upkeep::chronicle::Chronicle;
@@ -25,6 +27,8 @@ const FRESH: Duration = Duration::from_secs(2);
 const PAUSE_FACTOR: u32 = 200;
 /// Publications are counted for so long after the last question.
 const COUNT_ON: Duration = Duration::from_secs(15);
+/// Connections of processes in a survey.
+const PROCESSES_MAX: usize = 20;
 
 /// See the module.
 pub(crate) struct Surveyor {
@@ -33,6 +37,7 @@ pub(crate) struct Surveyor {
     pub(crate) search: Search,
     pub(crate) gateway: Arc<GatewayStats>,
     pub(crate) chronicle: Arc<Chronicle>,
+    pub(crate) ports: Ports,
     pub(crate) last: Mutex<LastSurvey>,
 }
 
@@ -115,14 +120,35 @@ impl Surveyor {
             unread_bytes: laggard.unread_bytes,
             stuck: laggard.stuck,
         });
+        let began = Watch::now();
+        let processes = self.processes();
+        took += began.elapsed();
         let told = NodeSurvey {
             busiest: busiest(&tally, counted_for),
             rooms: rooms(&survey),
             histories: histories(&survey),
             slow_clients: slow_clients.collect(),
             refusals: self.refusals(),
+            processes,
         };
         (told, took + found.took)
+    }
+
+    fn processes(&self) -> Vec<ProcessConnection> {
+        let mut rows = self.ports.rows();
+        rows.sort_by_key(|row| std::cmp::Reverse(row.commands));
+        let busiest = rows.into_iter().take(PROCESSES_MAX).map(|row| ProcessConnection {
+            protocol: row.protocol.name().to_owned(),
+            node: self.node.clone(),
+            address: row.address,
+            name: row.name,
+            library: row.library,
+            key: row.key,
+            age_s: row.age.as_secs(),
+            commands: row.commands,
+            unread_bytes: row.unread_bytes,
+        });
+        busiest.collect()
     }
 
     fn refusals(&self) -> Vec<RefusalCount> {

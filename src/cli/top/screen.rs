@@ -62,7 +62,7 @@ pub(super) fn lines(look: &Look, (rows, columns): (usize, usize)) -> Vec<String>
         lines.push(format!("without {}, which didn't answer", top.missing.join(", ")));
     }
     let beside = columns >= BESIDE_FROM;
-    let parts = if beside { 4 } else { 6 };
+    let parts = if beside { 4 } else { 6 + usize::from(!top.processes.is_empty()) };
     // Each has a title, and an empty line before that.
     let room = rows.saturating_sub(lines.len() + 2 * parts) / parts;
     let most = room.clamp(ROWS_MIN, ROWS_MAX);
@@ -94,6 +94,14 @@ fn lists(top: &Top, size_of_each: (usize, usize)) -> [(Vec<String>, Vec<String>)
     let refusals = top.refusals.iter();
     let refusals =
         refusals.map(|it| [format!("{}: {}", it.cause, it.detail), it.lately.to_string()]);
+    let processes = top.processes.iter().map(|it| {
+        let name = if it.name.is_empty() { &it.address } else { &it.name };
+        [format!("{} {name} on {} {}", it.protocol, it.node, it.library), it.commands.to_string()]
+    });
+    let processes = match top.processes.is_empty() {
+        true => Vec::new(),
+        false => block(["BUSIEST PROCESSES", "COMMANDS"], processes, size_of_each),
+    };
     [
         (
             block(["BUSIEST CHANNELS", "A MINUTE"], busiest, size_of_each),
@@ -103,7 +111,7 @@ fn lists(top: &Top, size_of_each: (usize, usize)) -> [(Vec<String>, Vec<String>)
             block(["SLOWEST CLIENTS", "UNREAD"], slow, size_of_each),
             block(["REFUSED CLIENTS", "LATELY"], refusals, size_of_each),
         ),
-        (block(["BIGGEST HISTORIES", "MEMORY"], histories, size_of_each), Vec::new()),
+        (block(["BIGGEST HISTORIES", "MEMORY"], histories, size_of_each), processes),
     ]
 }
 

@@ -13,6 +13,7 @@
  * @property {number} slots_unrepaired
  * @property {number} slots_astray
  * @property {number} connections
+ * @property {Record<string, number>} [ports]
  * @property {number} uptime_s
  * @property {string} version
  * @property {string} view_hash
@@ -35,6 +36,7 @@
  * @property {{ channel: string, publications: number, bytes: number }[]} histories
  * @property {{ client: string, user: string, node: string, unread_bytes: number, stuck: boolean }[]} slow_clients
  * @property {{ cause: string, fault: string, count: number, lately: number, detail: string }[]} refusals
+ * @property {{ protocol: string, node: string, address: string, name: string, library: string, key: string, age_s: number, commands: number }[]} [processes]
  * @property {string[]} [missing]
  */
 

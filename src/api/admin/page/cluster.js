@@ -119,6 +119,9 @@ function showNode(node, before) {
     make("span", {}, make("b", {}, count(node.messages_per_s ?? 0)), " messages/s"),
     make("span", {}, make("b", {}, count(node.slots_owned)), " slots"),
   );
+  for (const [protocol, connections] of Object.entries(node.ports ?? {})) {
+    work.append(make("span", {}, make("b", {}, count(connections)), ` by ${protocol}`));
+  }
   if (node.memory_max_bytes !== undefined) {
     const used = node.memory_bytes ?? 0;
     const max = node.memory_max_bytes;

@@ -1,5 +1,5 @@
 // The view with the greatest of everything.
-import { at, bytes, count, linkTo, make, show, things } from "./dom.js";
+import { at, bytes, count, duration, linkTo, make, show, things } from "./dom.js";
 /** @import { Lists } from "./calls.js" */
 
 /**
@@ -22,6 +22,15 @@ function showList(title, none, all, size, row) {
     rows.length ? make("ol", {}, ...rows) : make("p", { class: "faint" }, none));
 }
 
+/** @param {NonNullable<Lists["processes"]>} processes */
+function showProcesses(processes) {
+  return showList("Busiest processes", "", processes, (it) => it.commands, (it) => [
+    make("span", {}, `${it.name || it.address} on ${it.node}`),
+    things(it.commands, "command"),
+    [it.protocol, it.library, it.name && it.address, it.key && `key ${it.key}`, `for ${duration(it.age_s)}`].filter(Boolean).join(", "),
+  ]);
+}
+
 /** @param {Lists} lists */
 export function showLists(lists) {
   const missing = lists.missing?.length ? `Not counted, because they don't answer: ${lists.missing.join(", ")}.` : "";
@@ -39,5 +48,6 @@ export function showLists(lists) {
     showList("Refused clients", "No client was refused.", lists.refusals, (it) => it.lately || it.count / 1e9,
       (it) => [make("span", {}, it.cause), `${count(it.lately)} lately, ${count(it.count)} in all`, [it.fault, it.detail].filter(Boolean).join(": ")]),
     showList("Biggest histories", "No channel keeps publications.", lists.histories, (it) => it.bytes,
-      (it) => [linkTo(it.channel), `${things(it.publications, "publication")}, ${bytes(it.bytes)}`]));
+      (it) => [linkTo(it.channel), `${things(it.publications, "publication")}, ${bytes(it.bytes)}`]),
+    ...(lists.processes ? [showProcesses(lists.processes)] : []));
 }
