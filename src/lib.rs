@@ -14,6 +14,7 @@
 //!   has the WebSocket codec and the limits of the gateway, and the gateway reads certificates with the code of the
 //!   links.
 //! - [`pusher`]: translates between Pusher's protocol and the gateway and the server API.
+//! - [`workerman`]: serves Workerman's clients for Channel and GlobalData from the bus and the store.
 //! - [`ports`]: what the ports for an application's own processes share: sockets, limits, passwords, metrics.
 //! - [`outbox_table`]: publishes what applications write into a table of PostgreSQL.
 //! - [`data_dir`]: the folder in which a node keeps what it holds while all nodes are down.
@@ -71,6 +72,7 @@ pub mod store;
 pub mod traces;
 pub mod trust;
 pub mod upkeep;
+pub mod workerman;
 
 pub use orbweb_cores::{delivery, disk, durations, mutant, ownership, protocol, small_map};
 pub use orbweb_peers as peers;

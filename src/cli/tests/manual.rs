@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::knobs::{CHANNEL_KNOBS, knobs};
 use crate::config::{Bounds, Config, Layers, Namespace, Surroundings};
-use crate::{api, delivery, gateway, gatewayworker, intake, ownership, peers, protocol};
+use crate::{api, delivery, gateway, gatewayworker, intake, ownership, peers, protocol, workerman};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
 
@@ -107,7 +107,7 @@ fn limits() -> String {
     // Numbers that are settings stand here with their defaults.
     let set = |most: String, key: &str| format!("{most} (`{key}`)");
     let bounds = Bounds::DEFAULT;
-    let rows: [(&str, String, &str); 37] = [
+    let rows: [(&str, String, &str); 43] = [
         ("command of a client", set(kib(bounds.message_bytes()), "message_max"), "error 106"),
         ("message of a client", mib(gateway::ws::MESSAGE_BYTES_MAX), "close code 3100"),
         (
@@ -299,6 +299,36 @@ fn limits() -> String {
                 gatewayworker::STRANGER_TIMEOUT.as_secs()
             ),
             "the address with most of them loses its oldest",
+        ),
+        (
+            "name of a value or a queue",
+            kib(protocol::value::VALUE_KEY_BYTES_MAX),
+            "the command is refused",
+        ),
+        (
+            "frame of Channel or GlobalData",
+            mib(workerman::FRAME_BYTES_MAX),
+            "the connection is closed",
+        ),
+        (
+            "nested arrays and objects in one of its values",
+            workerman::NESTING_MAX.to_string(),
+            "the command is refused",
+        ),
+        (
+            "time for an answer of GlobalData",
+            format!("{} s", workerman::ANSWER_TIMEOUT.as_secs()),
+            "the connection is closed",
+        ),
+        (
+            "queues that a connection of Channel watches",
+            workerman::WATCHED_MAX.to_string(),
+            "further ones are ignored, and logged",
+        ),
+        (
+            "time for which a node tries to put a job of Channel into its queue",
+            format!("{} s", workerman::ENQUEUE_TIMEOUT.as_secs()),
+            "the job is given up, and logged",
         ),
     ];
     let mut table = String::from("| what | at most | beyond it |\n| --- | --- | --- |\n");

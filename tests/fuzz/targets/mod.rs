@@ -12,6 +12,7 @@ mod seeds;
 mod settings;
 mod tokens;
 mod websocket;
+mod workerman;
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -79,6 +80,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "links", run: links::run, seeds: links::seeds, form: Form::MessagePack },
     Target { name: "lifelines", run: lifelines::run, seeds: lifelines::seeds, form: Form::Bytes },
     Target { name: "cores", run: cores::run, seeds: cores::seeds, form: Form::MessagePack },
+    Target { name: "workerman", run: workerman::run, seeds: workerman::seeds, form: Form::Text },
 ];
 
 /// The target of this name.

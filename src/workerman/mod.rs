@@ -1,0 +1,60 @@
+//! Serves Workerman's clients for Channel and GlobalData, in place of their central PHP processes.
+//!
+//! - Without sockets: `frame` (how both protocols cut their bytes), `body` (the fields of a frame), `value` (PHP values,
+//!   which are copied and never built), `number` (how PHP adds and writes numbers).
+//! - [`ChannelService`]: events go over the bus. `sending` puts jobs into the store's queues, `working` fetches them.
+//! - [`GlobalDataService`]: `variables` are values of the store.
+mod body;
+mod channel;
+mod frame;
+mod global_data;
+mod number;
+mod sending;
+mod value;
+mod variables;
+mod working;
+
+use crate::store::StoreError;
+
+pub use channel::ChannelService;
+pub use frame::FRAME_BYTES_MAX;
+pub use global_data::{ANSWER_TIMEOUT, GlobalDataService};
+pub use sending::ENQUEUE_TIMEOUT;
+pub use value::NESTING_MAX;
+pub use working::WATCHED_MAX;
+
+/// The label of an error in the metrics.
+fn reason_of(error: StoreError) -> &'static str {
+    match error {
+        StoreError::Limit(_) | StoreError::TooLarge => "too_long",
+        StoreError::NoMemory => "no_memory",
+        StoreError::NoDisk => "no_disk",
+        StoreError::OlderNodes => "older_nodes",
+        StoreError::Busy | StoreError::Unknown => "no_answer",
+    }
+}
+
+/// Reads bytes as both ports do, for fuzzing. Returns each value that a node would pass on, as it stands alone.
+///
+/// # Panics
+/// If such a value changes when it is put into a frame and taken out again.
+pub fn exercise(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let mut input = bytes::BytesMut::from(bytes);
+    let mut values = Vec::new();
+    while let Ok(Some(frame)) = frame::take(&mut input) {
+        let Some(body) = body::FrameBody::read(&frame) else { continue };
+        let names = body.channels.and_then(value::PhpValue::elements);
+        names.into_iter().flatten().for_each(|name| drop(name.name()));
+        for value in [body.data, body.value, body.step].into_iter().flatten() {
+            let Some(alone) = value.alone() else { continue };
+            if let Some(number) = number::PhpNumber::of(&alone) {
+                number.plus(number).serialized();
+            }
+            let event = frame::delivery("event", b"i:1;", value).expect("it can be moved");
+            let again = body::FrameBody::read(&event[4..]).and_then(|body| body.data?.alone());
+            assert_eq!(again.as_ref(), Some(&alone));
+            values.push(alone);
+        }
+    }
+    values
+}

@@ -1,0 +1,136 @@
+//! The variables of GlobalData as values of the store.
+//!
+//! A whole number is kept as decimal text, so that its owner can add to it. Every other value is kept as PHP serializes
+//! it. Null is the same as no variable.
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use md5::{Digest as _, Md5};
+use smallvec::smallvec;
+use tokio::time::sleep;
+
+use super::number::PhpNumber;
+use crate::protocol::value::{
+    Condition, Lifespan, StepEnd, StepOutcome, StoredValue, Transaction, ValueEdit, ValueGuard,
+    ValueKey, ValueStep,
+};
+use crate::store::{Store, StoreError, StoreResult};
+
+const NULL: &[u8] = b"N;";
+/// Pause before a busy node is asked again.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+/// One variable. All values that go in and out are serialized. The caller limits the time of each method.
+pub(super) struct SharedVariable<'a> {
+    pub(super) store: &'a Store,
+    pub(super) key: ValueKey,
+}
+
+impl SharedVariable<'_> {
+    pub(super) async fn get(&self) -> Result<Bytes, StoreError> {
+        Ok(serialized(insist(|| self.store.read(self.key.clone())).await?.value))
+    }
+
+    pub(super) async fn set(&self, value: Vec<u8>) -> Result<(), StoreError> {
+        self.run(self.assignment(value)).await.map(drop)
+    }
+
+    pub(super) async fn delete(&self) -> Result<(), StoreError> {
+        self.set(NULL.to_vec()).await
+    }
+
+    /// Sets it if it has no value, and returns whether it had none.
+    pub(super) async fn add(&self, value: Vec<u8>) -> Result<bool, StoreError> {
+        Ok(self.run(self.assignment(value).only_if(Condition::Absent)).await?.before.is_none())
+    }
+
+    /// Sets it if its value has this MD5, in hexadecimal digits, and returns whether it had.
+    pub(super) async fn swap(&self, md5: &[u8], value: Vec<u8>) -> Result<bool, StoreError> {
+        if has_md5(NULL, md5) {
+            return self.add(value).await;
+        }
+        let step = self.assignment(value);
+        loop {
+            let state = insist(|| self.store.read(self.key.clone())).await?;
+            if !has_md5(&serialized(state.value), md5) {
+                return Ok(false);
+            }
+            let guard = ValueGuard { key: self.key.clone(), version: state.version };
+            let transaction = Transaction { guards: vec![guard], steps: smallvec![step.clone()] };
+            if insist(|| self.store.run(transaction.clone())).await?.is_some() {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Adds a number, and returns the sum; `None` if there is no value. A value that isn't numeric counts as 0.
+    pub(super) async fn increment(&self, step: PhpNumber) -> Result<Option<PhpNumber>, StoreError> {
+        let mut seen = match step {
+            PhpNumber::Whole(step) => {
+                let add = ValueStep::new(self.key.clone(), ValueEdit::Add(step));
+                match self.run(add.only_if(Condition::Present).telling()).await? {
+                    StepOutcome { end: StepEnd::Done(sum), .. } => {
+                        return Ok(Some(PhpNumber::Whole(sum)));
+                    }
+                    outcome => outcome.before,
+                }
+            }
+            PhpNumber::Float(_) => insist(|| self.store.read(self.key.clone())).await?.value,
+        };
+        // The owner can't add these. A try that finds another value tells it, for the next try.
+        while let Some(before) = seen {
+            let unchanged = Condition::Equals(before.bytes.clone());
+            let number = PhpNumber::of(&serialized(Some(before)));
+            let sum = number.unwrap_or(PhpNumber::Whole(0)).plus(step);
+            let set = self.assignment(sum.serialized().into_bytes());
+            let outcome = self.run(set.only_if(unchanged).telling()).await?;
+            if outcome.is_done() {
+                return Ok(Some(sum));
+            }
+            seen = outcome.before;
+        }
+        Ok(None)
+    }
+
+    fn assignment(&self, value: Vec<u8>) -> ValueStep {
+        let edit = match &value[..] {
+            NULL => ValueEdit::Delete,
+            [b'i', ..] if let Some(PhpNumber::Whole(whole)) = PhpNumber::of(&value) => {
+                ValueEdit::Set(whole.to_string().into(), Lifespan::Endless)
+            }
+            _ => ValueEdit::Set(value.into(), Lifespan::Endless),
+        };
+        ValueStep::new(self.key.clone(), edit)
+    }
+
+    async fn run(&self, step: ValueStep) -> Result<StepOutcome, StoreError> {
+        insist(|| self.store.step(step.clone())).await
+    }
+}
+
+/// Makes a request again while the node is too busy to take it.
+async fn insist<T>(request: impl Fn() -> StoreResult<T>) -> Result<T, StoreError> {
+    loop {
+        match request().await {
+            Err(StoreError::Busy) => sleep(BUSY_PAUSE).await,
+            result => return result,
+        }
+    }
+}
+
+fn serialized(value: Option<StoredValue>) -> Bytes {
+    match value.map(|value| value.bytes) {
+        None => Bytes::from_static(NULL),
+        Some(kept) if kept.first().is_some_and(u8::is_ascii_alphabetic) => kept,
+        Some(digits) => [b"i:", &digits[..], b";"].concat().into(),
+    }
+}
+
+fn has_md5(serialized: &[u8], md5: &[u8]) -> bool {
+    let mut digits = String::with_capacity(32);
+    for byte in Md5::digest(serialized) {
+        write!(digits, "{byte:02x}").expect("writing to a string never fails");
+    }
+    digits.as_bytes() == md5
+}

@@ -1,0 +1,148 @@
+"""Nodes with ports for Workerman's Channel and GlobalData, and PHP processes that use them.
+
+With `WORKERMAN_ORIGINALS=FOLDER`, these are Workerman and its own clients, which Composer has installed there."""
+
+import asyncio
+import contextlib
+import json
+import os
+import pathlib
+import re
+import signal
+import struct
+from collections.abc import AsyncIterator
+from typing import Any
+
+from .node import Node
+
+SCRIPT = pathlib.Path(__file__).parent.parent / "php" / "shared.php"
+PORTS = ("--set", "workerman.channel_listen=0", "--set", "workerman.global_data_listen=0")
+PATIENCE_S = 30
+Json = Any
+
+
+class Thrown(Exception):
+    """An exception in PHP."""
+
+
+async def address(node: Node, protocol: str) -> str:
+    """Where the node listens for a protocol."""
+    said = f"port.listening protocol={protocol} address="
+    await node.says(said)
+    return re.findall(said + r"(\S+)", node.log)[0].replace("unix:", "unix://")
+
+
+class App:
+    """A PHP process that runs the code that it is given."""
+
+    def __init__(self, process: asyncio.subprocess.Process) -> None:
+        self.process = process
+        self.results: asyncio.Queue[list[Json]] = asyncio.Queue()
+        # Everything that its code has given to `tell`.
+        self.told: list[Json] = []
+        self.reader = asyncio.create_task(self._read())
+
+    async def _read(self) -> None:
+        assert self.process.stdout
+        other = b""
+        async for line in self.process.stdout:
+            if not line.startswith(b"@"):
+                other += line.strip()
+            elif (said := json.loads(line[1:]))[0] == "told":
+                self.told.append(said[1])
+            else:
+                self.results.put_nowait(said)
+        self.results.put_nowait(["ended", other[-2000:]])
+
+    async def result(self) -> Json:
+        async with asyncio.timeout(PATIENCE_S):
+            kind, value = await self.results.get()
+        if kind == "thrown":
+            raise Thrown(value)
+        assert kind == "result", value
+        return value
+
+    async def run(self, code: str) -> Json:
+        """What the code returns."""
+        assert self.process.stdin
+        self.process.stdin.write(json.dumps(code).encode() + b"\n")
+        return await self.result()
+
+    def kill(self) -> None:
+        # Workerman has a second process, in the group of the first.
+        if self.process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+
+
+@contextlib.asynccontextmanager
+async def apps(*nodes: Node, is_script: bool = False) -> AsyncIterator[list[App]]:
+    """A connected process beside each of these nodes."""
+    all_of_them: list[App] = []
+    try:
+        for node in nodes:
+            channel = await address(node, "channel")
+            host, port = (channel, "0") if channel.startswith("unix:") else channel.split(":")
+            wanted = {"host": host, "port": int(port), "global_data": await address(node, "global_data")}
+            wanted |= {"is_script": is_script, "folder": str(node.folder)}
+            process = await asyncio.create_subprocess_exec(
+                *("php", str(SCRIPT), "start"),
+                env={**os.environ, "SHARED": json.dumps(wanted)},
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.STDOUT,
+                limit=1 << 24,
+                start_new_session=True,
+            )
+            all_of_them.append(App(process))
+        for app in all_of_them:
+            assert await app.result() == "connected"
+        yield all_of_them
+    finally:
+        for app in all_of_them:
+            app.kill()
+            await app.process.wait()
+            await app.reader
+
+
+def serialized(value: Json) -> bytes:
+    """Texts, whole numbers, lists and maps as PHP writes them. Bytes stay as they are."""
+    if isinstance(value, bytes):
+        return value
+    if isinstance(value, int):
+        return b"i:%d;" % value
+    if isinstance(value, str):
+        return b's:%d:"%s";' % (len(value.encode()), value.encode())
+    entries = value.items() if isinstance(value, dict) else enumerate(value)
+    return b"a:%d:{%s}" % (len(value), b"".join(serialized(key) + serialized(it) for key, it in entries))
+
+
+class Frames:
+    """A connection that sends and reads frames as they are."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader, self.writer = reader, writer
+
+    def send(self, *bodies: Json) -> None:
+        """Sends all in one piece."""
+        texts = map(serialized, bodies)
+        self.writer.write(b"".join(struct.pack(">I", len(text) + 4) + text for text in texts))
+
+    async def next(self) -> bytes | None:
+        """The next body; `None` at the end of the connection."""
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                (length,) = struct.unpack(">I", await self.reader.readexactly(4))
+                return await self.reader.readexactly(length - 4)
+        except (asyncio.IncompleteReadError, ConnectionResetError):
+            return None
+
+
+@contextlib.asynccontextmanager
+async def frames(node: Node, protocol: str) -> AsyncIterator[Frames]:
+    host, port = (await address(node, protocol)).split(":")
+    reader, writer = await asyncio.open_connection(host, int(port))
+    try:
+        yield Frames(reader, writer)
+    finally:
+        writer.close()

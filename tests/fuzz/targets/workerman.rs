@@ -1,0 +1,31 @@
+//! Frames of Workerman's Channel and GlobalData, and the PHP values in them.
+use orbweb::workerman::exercise;
+
+use super::{outcome, size};
+
+pub(crate) fn run(input: &[u8]) -> u64 {
+    // As it is, the length in front is seldom right.
+    let framed = [&(input.len() as u32 + 4).to_be_bytes()[..], input].concat();
+    let values = [exercise(input), exercise(&framed)].concat();
+    let links = |value: &[u8]| value.windows(3).filter(|it| matches!(*it, b";r:" | b";R:")).count();
+    let kinds = values.iter().map(|value| (value[0], size(value.len()), size(links(value))));
+    outcome(kinds.collect::<Vec<_>>())
+}
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let values = [
+        "N;",
+        "d:-1.5E+25;",
+        r#"s:4:" 1e2";"#,
+        r#"E:3:"A:B";"#,
+        r#"a:3:{i:0;O:1:"A":1:{s:1:"x";b:1;}i:1;r:5;s:1:"k";R:6;}"#,
+        r#"C:1:"A":30:{a:2:{i:0;O:1:"B":0:{}i:1;r:6;}}"#,
+    ];
+    let heads = [
+        r#"a:3:{s:3:"cmd";s:3:"set";s:3:"key";i:1;s:5:"value";"#,
+        r#"a:3:{s:3:"cmd";s:9:"increment";s:3:"key";s:1:"n";s:4:"step";"#,
+        r#"a:2:{s:8:"channels";a:1:{i:0;s:1:"a";}s:4:"data";"#,
+    ];
+    let bodies = heads.iter().flat_map(|head| values.map(|value| format!("{head}{value}}}")));
+    bodies.map(String::into_bytes).collect()
+}
