@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::started::Started;
 use crate::api::{NodeFacts, NodeState, ServingState};
 use crate::config::{Config, HostPort, PortAddress};
+use crate::membership::{LiveMember, MemberState, Membership, Snapshot};
 use crate::memory::Memory;
 use crate::ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
 use crate::protocol::time::WallClock;
@@ -84,6 +85,30 @@ impl PortOpening<'_> {
             self.ports.serve(self.listeners.swap_remove(at), service(), &self.tasks.by);
         }
     }
+}
+
+/// The addresses of Redis' port at this node, and at those that gossip knows.
+pub(super) fn redis_addresses(
+    own: Option<HostPort>,
+    membership: Option<&Membership>,
+) -> RedisAddresses {
+    let snapshots = membership.map(Membership::snapshots);
+    RedisAddresses::new(own, move || {
+        snapshots.as_ref().map(|it| redis_of_others(&it.borrow())).unwrap_or_default()
+    })
+}
+
+/// A loopback address of a node on another machine would lead a client to the wrong one.
+fn redis_of_others(snapshot: &Snapshot) -> Vec<HostPort> {
+    let here = snapshot.me().map(|me| me.address.ip());
+    let address = |member: &Arc<LiveMember>| {
+        let address: HostPort = member.facts.redis.as_ref()?.parse().ok()?;
+        let is_local = address.literal().is_some_and(|it| it.ip().is_loopback());
+        let is_beside = member.address.ip().is_loopback() || Some(member.address.ip()) == here;
+        (is_beside || !is_local).then_some(address)
+    };
+    let others = snapshot.members.iter().filter(|it| it.id != snapshot.me);
+    others.filter(|it| it.facts.state == MemberState::Up).filter_map(address).collect()
 }
 
 /// Copying much data may take long, and the owners answer meanwhile. So a node that serves doesn't wait for all of it.

@@ -16,7 +16,7 @@ use super::informant::Informant;
 use super::neighbours::Neighbours;
 use super::outbox::{OutboxReader, outbox_settings};
 use super::place::{self, Me, join};
-use super::ports::{PortParts, PortSockets};
+use super::ports::{PortParts, PortSockets, redis_addresses};
 use super::post::{Letterboxes, Post};
 use super::self_check::SelfCheck;
 use super::settings::{Telling, gateway_config, pusher_apps, recipients, settings};
@@ -45,7 +45,7 @@ use crate::memory::Memory;
 use crate::outbox_table;
 use crate::ownership::outlook::Outlook;
 use crate::peers::{PeerEvent, Peers};
-use crate::ports::{PortRules, Ports, RedisAddresses};
+use crate::ports::{PortRules, Ports};
 use crate::protocol::backend::EventBatch;
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::peer::PeerFrame;
@@ -141,7 +141,7 @@ pub(super) async fn start<L: Listener>(
     let me = Me {
         gatewayworker: site.as_ref().map(GatewayWorkerSetup::address),
         wanted,
-        redis: None,
+        redis: redis.as_ref().map(ToString::to_string),
         recovers: left.as_ref().is_some_and(|left| !left.kept.is_empty()),
     };
     let (joined, peer_events) = join(&ground, me, mesh, &mut tasks)?;
@@ -195,7 +195,7 @@ pub(super) async fn start<L: Listener>(
         memory: memory.clone(),
         store,
         wall: clocks.wall,
-        redis: RedisAddresses::new(redis, Vec::new),
+        redis: redis_addresses(redis, membership.as_ref()),
     };
     port_sockets.serve(&parts, &mut *facts.registry_mut()?, &mut tasks);
     let (failures, failures_in) = mpsc::channel(4);
