@@ -9,12 +9,15 @@ use tokio::time::sleep;
 
 use super::started::Started;
 use crate::api::{NodeFacts, NodeState, ServingState};
+use crate::bus::Bus;
 use crate::config::{Config, HostPort, PortAddress};
-use crate::membership::{LiveMember, MemberState, Membership, Snapshot};
+use crate::membership::snapshot::LiveMember;
+use crate::membership::{MemberState, Membership, Snapshot};
 use crate::memory::Memory;
 use crate::ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
 use crate::protocol::time::WallClock;
 use crate::store::Store;
+use crate::workerman::{ChannelService, GlobalDataService};
 
 /// Pause between two looks at a node that isn't ready yet.
 const READY_PAUSE: Duration = Duration::from_millis(50);
@@ -29,6 +32,7 @@ pub(super) struct PortParts<'a> {
     pub(super) facts: Arc<dyn NodeFacts>,
     pub(super) memory: Memory,
     pub(super) store: Store,
+    pub(super) bus: Bus,
     pub(super) wall: WallClock,
     pub(super) redis: RedisAddresses,
 }
@@ -66,8 +70,11 @@ impl PortSockets {
         registry.register_collector(Box::new(parts.ports.clone()));
         tasks.errand("opening of ports", open_when_ready(parts.ports.clone(), parts.facts.clone()));
         let mut opening = PortOpening { listeners: self.0, ports: &parts.ports, tasks };
-        // Each protocol: `opening.serve(PortProtocol::X, || x::service(parts, registry));`
-        let _ = &mut opening;
+        let PortParts { bus, store, memory, .. } = parts;
+        opening.serve(PortProtocol::Channel, || {
+            Arc::new(ChannelService::new(bus.clone(), store.clone(), memory.clone()))
+        });
+        opening.serve(PortProtocol::GlobalData, || Arc::new(GlobalDataService::new(store.clone())));
     }
 }
 

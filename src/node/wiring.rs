@@ -194,6 +194,7 @@ pub(super) async fn start<L: Listener>(
         facts: nodes.clone(),
         memory: memory.clone(),
         store,
+        bus: ground.bus.clone(),
         wall: clocks.wall,
         redis: redis_addresses(redis, membership.as_ref()),
     };
