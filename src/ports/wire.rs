@@ -34,7 +34,7 @@ const REST_BYTES_MAX: usize = 8 << 20;
 pub enum WireNews {
     /// `input` has more bytes.
     Read,
-    /// `output` had to wait, and is empty now.
+    /// `output` had to wait or was backed up, and is empty now.
     Written,
     /// The process sends no more. `input` may still hold commands. Told once.
     Ended,
@@ -134,6 +134,7 @@ impl PortWire {
             Poll::Ready(())
         })
         .await;
+        self.is_blocked |= !self.output.is_empty();
     }
 
     /// Whether the socket has taken everything that was ever in `output`.
@@ -170,8 +171,10 @@ impl PortWire {
         context: &mut Context<'_>,
         read: bool,
     ) -> Poll<Result<WireNews, WireError>> {
+        // A protocol that has stopped for its output must hear that it may go on, even if the socket takes all at once.
+        let was_blocked = self.is_blocked || self.is_backed_up();
         self.write_what_fits(context);
-        let was_blocked = std::mem::replace(&mut self.is_blocked, !self.output.is_empty());
+        self.is_blocked = !self.output.is_empty();
         if self.is_blocked || was_blocked {
             self.count_output()?;
         }

@@ -16,6 +16,7 @@ VALUES = r"""
     $circle = new stdClass; $circle->self = $circle;
     $list = ['a' => 1]; $list['b'] = &$list['a'];
     if (!class_exists('Old')) {
+        enum Suit { case Hearts; }
         class Old implements Serializable {
             public $all;
             function serialize() { return serialize($this->all); }
@@ -24,7 +25,7 @@ VALUES = r"""
     }
     $old = new Old; $old->all = [1, 2, 3, $object, $object];
     $values = [0, -7, PHP_INT_MIN, '7', 1.0, false, '', "\0\";r:1;", [], [$object, $object], $circle, $list, [$old, $object],
-        new ArrayObject([$object, $object]), str_repeat('x', 200_000)];
+        new ArrayObject([$object, $object]), Suit::Hearts, str_repeat('x', 300_000), str_repeat('y', 300_000)];
 """
 
 
@@ -216,6 +217,25 @@ async def test_a_worker_gets_one_job_for_each_reserve_and_none_goes_with_it():
             for n in (1, 2):
                 worker.send(watch, reserve)
                 assert await worker.next() == delivery("queue", "q", n)
+
+
+async def test_the_longest_frames_pass_and_a_subscriber_that_does_not_read_is_closed():
+    async with cluster(1, args=PORTS) as c:
+        longest = "x" * ((10 << 20) - 100)
+        async with frames(c[0], "global_data") as client:
+            client.send({"cmd": "set", "key": "n", "value": longest}, {"cmd": "get", "key": "n"})
+            assert [await client.next(), await client.next()] == [b"b:1;", serialized(longest)]
+        async with frames(c[0], "channel") as client, frames(c[0], "channel") as stuck:
+            client.send({"type": "watch", "channels": ["q"]}, {"type": "reserve"})
+            client.send({"type": "enqueue", "channels": ["q"], "data": longest})
+            assert await client.next() == delivery("queue", "q", longest)
+            for subscriber in (stuck, client):
+                subscriber.send({"type": "subscribe", "channels": ["a"]}, {"type": "publish", "channels": ["a"], "data": 1})
+                assert await subscriber.next() == delivery("event", "a", 1)
+            for _ in range(10):
+                client.send({"type": "publish", "channels": ["a"], "data": longest})
+                assert await client.next() == delivery("event", "a", longest)
+            await c[0].says("reason=events_lost")
 
 
 async def test_without_a_cluster_a_command_fails_in_time_and_a_job_waits():
