@@ -16,6 +16,7 @@
 //! - [`pusher`]: translates between Pusher's protocol and the gateway and the server API.
 //! - [`workerman`]: serves Workerman's clients for Channel and GlobalData from the bus and the store.
 //! - [`ports`]: what the ports for an application's own processes share: sockets, limits, passwords, metrics.
+//! - [`redis`]: translates between the protocol of Redis and the store and the bus.
 //! - [`outbox_table`]: publishes what applications write into a table of PostgreSQL.
 //! - [`data_dir`]: the folder in which a node keeps what it holds while all nodes are down.
 //! - [`bus`]: messages between the processes of applications, on all nodes.
@@ -68,6 +69,7 @@ mod php;
 pub mod plain;
 pub mod ports;
 pub mod pusher;
+pub mod redis;
 pub mod store;
 pub mod traces;
 pub mod trust;

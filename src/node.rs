@@ -16,6 +16,7 @@ mod outbox;
 mod place;
 mod ports;
 mod post;
+mod redis;
 mod reload;
 mod self_check;
 mod settings;

@@ -75,6 +75,7 @@ impl PortSockets {
             Arc::new(ChannelService::new(bus.clone(), store.clone(), memory.clone()))
         });
         opening.serve(PortProtocol::GlobalData, || Arc::new(GlobalDataService::new(store.clone())));
+        opening.serve(PortProtocol::Redis, || super::redis::service(parts, registry));
     }
 }
 

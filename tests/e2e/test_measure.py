@@ -119,6 +119,12 @@ RUNS = {
             for way in ("stopped", "killed")
         ),
     ],
+    "redis --seconds 0 --rounds 1 --clients 4 --keys 50": [
+        (f"{command}, {pipeline} at once, {system}", r"[\d,]+ a second, +[\d.]+ µs")
+        for command in ("GET", "SET", "PUBLISH")
+        for pipeline in (1, 16)
+        for system in ("one Redis", "Redis and replica", "one node", "two nodes")
+    ],
     "offline --kills 1 --users 6": [
         ("1 kills: users who stayed away and were told offline", r"[1-9]\d*"),
         ("told offline while connected", "0"),

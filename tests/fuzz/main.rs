@@ -24,4 +24,4 @@ macro_rules! tests {
     };
 }
 
-tests! { websocket commands messages payloads tokens names settings gossip links lifelines cores workerman }
+tests! { websocket commands messages payloads tokens names settings gossip links lifelines cores workerman resp }

@@ -8,6 +8,7 @@ mod links;
 mod messages;
 mod names;
 mod payloads;
+mod resp;
 mod seeds;
 mod settings;
 mod tokens;
@@ -81,6 +82,7 @@ pub(crate) const TARGETS: &[Target] = &[
     Target { name: "lifelines", run: lifelines::run, seeds: lifelines::seeds, form: Form::Bytes },
     Target { name: "cores", run: cores::run, seeds: cores::seeds, form: Form::MessagePack },
     Target { name: "workerman", run: workerman::run, seeds: workerman::seeds, form: Form::Text },
+    Target { name: "resp", run: resp::run, seeds: resp::seeds, form: Form::Text },
 ];
 
 /// The target of this name.

@@ -1,0 +1,66 @@
+//! The errors that several commands answer with. Where Redis has the same error, the text is that of Redis, because
+//! libraries compare it.
+use super::resp::{Resp, integer};
+use crate::bus::BusError;
+use crate::protocol::value::ValueLimit;
+use crate::store::StoreError;
+
+/// Bytes of the values or keys in one answer.
+pub(super) const ANSWER_BYTES_MAX: usize = 30 << 20;
+/// An error repeats at most so many bytes of a client's word.
+pub(super) const QUOTED_BYTES_MAX: usize = 128;
+
+pub(super) const SYNTAX: Resp = Resp::fixed_error("ERR syntax error");
+pub(super) const NO_INTEGER: Resp =
+    Resp::fixed_error("ERR value is not an integer or out of range");
+pub(super) const NO_MEMORY: Resp =
+    Resp::fixed_error("OOM command not allowed when used memory > 'maxmemory'.");
+pub(super) const NO_LOGIN: Resp = Resp::fixed_error("NOAUTH Authentication required.");
+
+/// An argument that must be a number.
+pub(super) fn number(word: &[u8]) -> Result<i64, Resp> {
+    integer(word).ok_or(NO_INTEGER)
+}
+
+/// A word of a client, for an error.
+pub(super) fn quoted(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(QUOTED_BYTES_MAX)]).into_owned()
+}
+
+pub(super) fn wrong_arity(command: &str) -> Resp {
+    Resp::error(format!("ERR wrong number of arguments for '{command}' command"))
+}
+
+pub(super) fn long_answer() -> Resp {
+    Resp::error(format!(
+        "ERR the answer would have more than {ANSWER_BYTES_MAX} bytes; ask for less"
+    ))
+}
+
+impl From<ValueLimit> for Resp {
+    fn from(limit: ValueLimit) -> Self {
+        Self::error(format!("ERR {limit}"))
+    }
+}
+
+impl From<StoreError> for Resp {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::NoMemory => NO_MEMORY,
+            StoreError::Busy => Self::error(format!("TRYAGAIN {error}")),
+            StoreError::NoDisk => Self::error(format!("MISCONF {error}")),
+            // Not `TRYAGAIN`: some libraries would repeat the command by themselves.
+            StoreError::Unknown => Self::error(format!("ERR the outcome is unknown: {error}")),
+            _ => Self::error(format!("ERR {error}")),
+        }
+    }
+}
+
+impl From<BusError> for Resp {
+    fn from(error: BusError) -> Self {
+        match error {
+            BusError::Full => NO_MEMORY,
+            _ => Self::error(format!("ERR {error}")),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! `MULTI`, `EXEC` and `WATCH`. The commands on values run together, and the messages of a transaction go out after
+//! them. A command that looks at all keys, or a script, parts a transaction in two.
+use std::collections::BTreeMap;
+
+use super::commands::{CommandKind, RedisCommand};
+use super::errors::NO_MEMORY;
+use super::resp::{Resp, Words};
+use super::session::RedisSession;
+use super::values::{PlanAnswers, ValueCall, ValuePlan, database, read_keys, run_plans};
+use crate::memory::{Memory, Meter, Part};
+use crate::protocol::value::{KeySpace, ValueGuard, ValueKey, ValueVersion};
+
+/// Bytes of the commands in one transaction, and of the keys that one connection watches.
+const KEPT_BYTES_MAX: usize = 64 << 20;
+/// Bytes counted for each of their words, beside its length.
+const WORD_BYTES: usize = 64;
+
+pub(super) const NOT_INSIDE: Resp =
+    Resp::fixed_error("ERR Command not allowed inside a transaction");
+
+/// The commands that steer a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransactionVerb {
+    /// Begins one.
+    Multi,
+    /// Runs it.
+    Exec,
+    /// Forgets it.
+    Discard,
+    /// Lets the next one run only if some keys stay as they are.
+    Watch,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RedisTransaction {
+    /// `None` outside of `MULTI`.
+    queued: Option<Vec<QueuedCommand>>,
+    /// Whether a command was refused, so that the transaction must not run.
+    is_spoiled: bool,
+    watched: BTreeMap<ValueKey, ValueVersion>,
+    /// Counts the commands and the keys.
+    meter: Option<Meter>,
+}
+
+#[derive(Debug)]
+struct QueuedCommand {
+    command: &'static RedisCommand,
+    words: Vec<Box<[u8]>>,
+}
+
+impl QueuedCommand {
+    fn words(&self) -> Words<'_> {
+        self.words.iter().map(|word| &**word).collect()
+    }
+
+    /// Whether it reaches values without a plan.
+    fn parts_transaction(&self) -> bool {
+        matches!(self.command.kind, CommandKind::Survey(_))
+    }
+}
+
+impl RedisTransaction {
+    /// Whether a command waits for `EXEC`.
+    pub(super) fn queues(&self, command: &RedisCommand) -> bool {
+        self.queued.is_some()
+            && !matches!(command.kind, CommandKind::Transaction(_))
+            && !matches!(command.name, "quit" | "reset")
+    }
+
+    pub(super) fn queue(
+        &mut self,
+        command: &'static RedisCommand,
+        words: &[&[u8]],
+        memory: &Memory,
+    ) -> Resp {
+        let allowed = match command.kind {
+            CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_) => Err(NOT_INSIDE),
+            _ if self.is_spoiled => return Resp::status("QUEUED"),
+            _ => self.make_room(words, memory),
+        };
+        if let Err(error) = allowed {
+            self.spoil();
+            return error;
+        }
+        let words = words.iter().map(|word| (*word).into()).collect();
+        self.queued.get_or_insert_default().push(QueuedCommand { command, words });
+        Resp::status("QUEUED")
+    }
+
+    fn make_room(&mut self, words: &[&[u8]], memory: &Memory) -> Result<(), Resp> {
+        let bytes: usize = words.iter().map(|word| word.len() + WORD_BYTES).sum();
+        let meter = self.meter.get_or_insert_with(|| memory.meter(Part::Messages));
+        if meter.bytes() as usize + bytes > KEPT_BYTES_MAX {
+            return Err(Resp::error(format!(
+                "ERR the commands and watched keys of a transaction may have at most {KEPT_BYTES_MAX} bytes"
+            )));
+        }
+        meter.try_add(bytes).then_some(()).ok_or(NO_MEMORY)
+    }
+
+    /// Notes that a command was refused.
+    pub(super) fn spoil(&mut self) {
+        if self.queued.is_some() {
+            *self = Self { queued: Some(Vec::new()), is_spoiled: true, ..Self::default() };
+        }
+    }
+
+    /// The answer to `EXEC` with arguments.
+    pub(super) fn abort_for_arity(&mut self) -> Resp {
+        *self = Self::default();
+        Resp::fixed_error(
+            "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+        )
+    }
+}
+
+pub(super) async fn obey(
+    session: &mut RedisSession,
+    verb: TransactionVerb,
+    words: &[&[u8]],
+) -> Resp {
+    let transaction = &mut session.transaction;
+    let refusal = match (verb, transaction.queued.is_some()) {
+        (TransactionVerb::Multi, true) => "ERR MULTI calls can not be nested",
+        (TransactionVerb::Watch, true) => "ERR WATCH inside MULTI is not allowed",
+        (TransactionVerb::Exec, false) => "ERR EXEC without MULTI",
+        (TransactionVerb::Discard, false) => "ERR DISCARD without MULTI",
+        (TransactionVerb::Multi, false) => {
+            transaction.queued = Some(Vec::new());
+            return Resp::OK;
+        }
+        (TransactionVerb::Discard, true) => {
+            *transaction = RedisTransaction::default();
+            return Resp::OK;
+        }
+        (TransactionVerb::Watch, false) => {
+            let watching = watch(session, &words[1..]).await;
+            // A client that has pipelined its transaction must not have it run without the guard.
+            session.transaction.is_spoiled |= watching.is_err();
+            return watching.map_or_else(|error| error, |()| Resp::OK);
+        }
+        (TransactionVerb::Exec, true) => return exec(session).await.unwrap_or_else(|error| error),
+    };
+    Resp::fixed_error(refusal)
+}
+
+async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> {
+    let RedisSession { transaction, door, database, .. } = session;
+    let keys = names.iter().map(|name| ValueKey::new(KeySpace::Database(*database), name));
+    let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
+    keys.retain(|key| !transaction.watched.contains_key(key));
+    let new: Vec<_> = keys.iter().map(|key| &key.name()[..]).collect();
+    transaction.make_room(&new, &door.parts.memory)?;
+    read_keys(&door.parts.store, keys, |key, state| {
+        transaction.watched.entry(key).or_insert(state.version);
+        Ok(())
+    })
+    .await
+}
+
+pub(super) fn unwatch(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
+    session.transaction = RedisTransaction::default();
+    Ok(Resp::OK)
+}
+
+async fn exec(session: &mut RedisSession) -> Result<Resp, Resp> {
+    let RedisTransaction { queued, is_spoiled, watched, meter: _counted } =
+        std::mem::take(&mut session.transaction);
+    if is_spoiled {
+        return Err(Resp::fixed_error(
+            "EXECABORT Transaction discarded because of previous errors.",
+        ));
+    }
+    let queued = queued.unwrap_or_default();
+    let mut guards: Vec<_> =
+        watched.into_iter().map(|(key, version)| ValueGuard { key, version }).collect();
+    let (mut answers, mut rest) = (Vec::with_capacity(queued.len()), &queued[..]);
+    while !rest.is_empty() || !guards.is_empty() {
+        let parting = rest.iter().position(QueuedCommand::parts_transaction);
+        let part;
+        (part, rest) = rest.split_at(parting.map_or(rest.len(), |at| at + 1));
+        if !run_part(session, part, &std::mem::take(&mut guards), &mut answers).await? {
+            return Ok(Resp::NilArray);
+        }
+    }
+    Ok(Resp::Array(answers))
+}
+
+/// Runs the commands on values, and then the others. Returns `false` if a guard didn't hold.
+async fn run_part(
+    session: &mut RedisSession,
+    part: &[QueuedCommand],
+    guards: &[ValueGuard],
+    answers: &mut Vec<Resp>,
+) -> Result<bool, Resp> {
+    let plans = plans(session, part);
+    let ran = run_plans(&session.door.parts.store, &plans, guards).await?;
+    let Some(PlanAnswers { answers: planned, failure }) = ran else { return Ok(false) };
+    let mut planned = planned.into_iter();
+    for queued in part {
+        answers.push(match (queued.command.kind, &failure) {
+            (CommandKind::Read(_) | CommandKind::Write(_), _) => {
+                planned.next().unwrap_or(Resp::Nil)
+            }
+            // The message may announce a write that has failed.
+            (CommandKind::Publish(_), Some(_)) => Resp::fixed_error(
+                "ERR not published, because a command of the transaction has failed",
+            ),
+            _ => session.answer(queued.command, &queued.words()).await,
+        });
+    }
+    Ok(true)
+}
+
+/// A plan for each command on values.
+fn plans(session: &RedisSession, part: &[QueuedCommand]) -> Vec<ValuePlan> {
+    let (mut call, mut plans) = (session.call(&[]), Vec::new());
+    for queued in part {
+        let words = queued.words();
+        if let CommandKind::Read(plan) | CommandKind::Write(plan) = queued.command.kind {
+            plans
+                .push(plan(&ValueCall { words: &words, ..call }).unwrap_or_else(ValuePlan::failed));
+        } else if queued.command.name == "select" {
+            call.database = database(words[1]).unwrap_or(call.database);
+        }
+    }
+    plans
+}

@@ -1,0 +1,129 @@
+//! The commands that read and change values. Each makes a [`ValuePlan`] of its arguments, without touching a value. A
+//! plan then runs at the owners of its keys, alone or with others, or on a [`ValueOverlay`] of values that were read.
+//!
+//! - `strings`, `expiry` and `moves` have the commands, and `decimal` adds for `INCRBYFLOAT`.
+//! - `shape` makes the answer of the outcomes of steps.
+//! - `batch` runs plans together, and `commit` runs steps under guards, slot by slot.
+mod batch;
+mod commit;
+mod decimal;
+pub(super) mod expiry;
+pub(super) mod moves;
+mod overlay;
+mod shape;
+pub(super) mod strings;
+
+use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
+
+use super::errors::number;
+use super::resp::Resp;
+use crate::protocol::value::{
+    KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimit, ValueStep,
+};
+pub(super) use batch::{PlanAnswers, run_plans};
+pub(super) use commit::{outcome_of_read, read_keys};
+pub use overlay::{Attempts, ValueOverlay};
+pub use shape::AnswerShape;
+
+/// The number of databases, as in a Redis with its default settings.
+pub const DATABASES: u8 = 16;
+
+/// Makes the plan of a command, or the error that its arguments deserve.
+pub type Planner = fn(&ValueCall<'_>) -> Result<ValuePlan, Resp>;
+
+/// A command on values, with the right number of words.
+#[derive(Clone, Copy, Debug)]
+pub struct ValueCall<'a> {
+    /// Its name, then its arguments.
+    pub words: &'a [&'a [u8]],
+    /// The database of the connection.
+    pub database: u8,
+    /// Milliseconds since 1970.
+    pub now_ms: i64,
+}
+
+impl ValueCall<'_> {
+    fn key(&self, at: usize) -> Result<ValueKey, Resp> {
+        Ok(ValueKey::new(KeySpace::Database(self.database), self.words[at])?)
+    }
+
+    /// A copy, so that a stored value doesn't keep the buffer in which it came.
+    fn value(&self, at: usize) -> Result<Bytes, Resp> {
+        match self.words[at].len() {
+            ..=VALUE_BYTES_MAX => Ok(Bytes::copy_from_slice(self.words[at])),
+            bytes => Err(ValueLimit::Value(bytes).into()),
+        }
+    }
+
+    fn number(&self, at: usize) -> Result<i64, Resp> {
+        number(self.words[at])
+    }
+
+    /// A step on the first key.
+    fn step(&self, edit: ValueEdit) -> Result<ValueStep, Resp> {
+        Ok(ValueStep::new(self.key(1)?, edit))
+    }
+
+    /// A step for each argument.
+    fn on_each_key(
+        &self,
+        step: impl Fn(ValueKey) -> ValueStep,
+        shape: AnswerShape,
+    ) -> Result<ValuePlan, Resp> {
+        let steps = (1..self.words.len()).map(|at| self.key(at).map(&step));
+        Ok(ValuePlan::Steps(steps.collect::<Result<_, _>>()?, shape))
+    }
+}
+
+/// The database that an argument names.
+pub fn database(word: &[u8]) -> Result<u8, Resp> {
+    let database = u8::try_from(number(word)?).ok().filter(|number| *number < DATABASES);
+    database.ok_or(Resp::fixed_error("ERR DB index is out of range"))
+}
+
+/// What a command does to values.
+pub enum ValuePlan {
+    /// Steps that don't depend on each other's outcomes.
+    Steps(SmallVec<[ValueStep; 1]>, AnswerShape),
+    /// What no step can express: these keys are read, and then written unless they have changed.
+    Computed(Vec<ValueKey>, Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>),
+}
+
+impl ValuePlan {
+    fn step(step: ValueStep, shape: AnswerShape) -> Self {
+        Self::Steps(smallvec![step], shape)
+    }
+
+    fn computed(
+        keys: Vec<ValueKey>,
+        compute: impl Fn(&mut ValueOverlay) -> Result<Resp, Resp> + Send + Sync + 'static,
+    ) -> Self {
+        Self::Computed(keys, Box::new(move |values| compute(values).unwrap_or_else(|error| error)))
+    }
+
+    /// The plan of a command with wrong arguments.
+    pub(super) fn failed(error: Resp) -> Self {
+        Self::computed(Vec::new(), move |_| Err(error.clone()))
+    }
+
+    /// The keys that it reads or writes.
+    pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
+        let (steps, keys): (&[ValueStep], &[ValueKey]) = match self {
+            Self::Steps(steps, _) => (steps, &[]),
+            Self::Computed(keys, _) => (&[], keys),
+        };
+        steps.iter().map(|step| &step.key).chain(keys)
+    }
+
+    /// Runs it on an overlay that has all its keys.
+    pub fn run_on(&self, values: &mut ValueOverlay) -> Resp {
+        if let Err(error) = values.check_size() {
+            return error;
+        }
+        match self {
+            Self::Steps(steps, shape) => shape.answer(steps.iter().map(|step| values.run(step))),
+            Self::Computed(_, compute) => compute(values),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Values that were read from their owners, and the changes that commands have made to them here. The changes count only
+//! once they are committed, and that fails if one of the values has changed meanwhile.
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::commit::{commit, in_part, read_keys};
+use crate::protocol::value::{
+    Lifespan, STEP_BYTES, StepOutcome, StoredValue, ValueEdit, ValueGuard, ValueKey, ValueState,
+    ValueStep,
+};
+use crate::redis::resp::Resp;
+use crate::store::Store;
+
+/// Bytes of an overlay. It has room for several of the largest values.
+const OVERLAY_BYTES_MAX: usize = 64 << 20;
+/// For so long, a command is tried again while others change its keys.
+const CONTENDED_MAX: Duration = Duration::from_secs(5);
+/// So many tries follow each other at once. After them, clients make way for each other by pauses.
+const EAGER_TRIES: u32 = 2;
+/// The longest of these pauses.
+const PAUSE_MS_MAX: u32 = 16;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub struct ValueOverlay {
+    keys: BTreeMap<ValueKey, OverlaidKey>,
+    /// Roughly the bytes of the keys and their values.
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+struct OverlaidKey {
+    /// The value as it is now, and the version that was read.
+    state: ValueState,
+    /// The end that the changes have given it; `None` = there was no change.
+    written: Option<Lifespan>,
+}
+
+impl ValueOverlay {
+    /// Whether a key wasn't read yet.
+    pub fn lacks(&self, key: &ValueKey) -> bool {
+        !self.keys.contains_key(key)
+    }
+
+    /// Reads those of these keys that it lacks.
+    pub fn load<'a>(
+        &mut self,
+        store: &Store,
+        keys: impl IntoIterator<Item = &'a ValueKey>,
+    ) -> impl Future<Output = Result<(), Resp>> {
+        let lacking: BTreeSet<_> = keys.into_iter().filter(|key| self.lacks(key)).collect();
+        let lacking = lacking.into_iter().cloned().collect();
+        read_keys(store, lacking, |key, state| {
+            self.bytes += STEP_BYTES + key.name().len() + length(&state);
+            self.keys.insert(key, OverlaidKey { state, written: None });
+            self.check_size()
+        })
+    }
+
+    pub(super) fn check_size(&self) -> Result<(), Resp> {
+        let text = || format!("ERR the keys and values have more than {OVERLAY_BYTES_MAX} bytes");
+        (self.bytes <= OVERLAY_BYTES_MAX).then_some(()).ok_or_else(|| Resp::error(text()))
+    }
+
+    /// The value of a key that was read.
+    pub fn value(&self, key: &ValueKey) -> Option<&StoredValue> {
+        self.keys.get(key)?.state.value.as_ref()
+    }
+
+    /// Whether a key was read in the version that a guard wants.
+    pub(super) fn satisfies(&self, guard: &ValueGuard) -> bool {
+        self.keys.get(&guard.key).is_some_and(|key| key.state.version == guard.version)
+    }
+
+    /// Runs a step. A key that was not read counts as one that never had a value.
+    pub fn run(&mut self, step: &ValueStep) -> StepOutcome {
+        let key = self.keys.entry(step.key.clone()).or_default();
+        self.bytes -= length(&key.state);
+        let outcome = step.run(&mut key.state.value);
+        self.bytes += length(&key.state);
+        if step.writes() && outcome.is_done() {
+            key.written = Some(match step.edit {
+                ValueEdit::Set(_, end) | ValueEdit::End(end) if end != Lifespan::Unchanged => end,
+                _ if outcome.before.is_none() => Lifespan::Endless,
+                _ => key.written.unwrap_or(Lifespan::Unchanged),
+            });
+        }
+        outcome
+    }
+
+    /// Has the owners make the changes. Returns `false` if a key that was read has changed, and then nothing is written.
+    pub async fn commit(self, store: &Store) -> Result<bool, Resp> {
+        self.check_size()?;
+        let (mut guards, mut steps) = (Vec::new(), Vec::new());
+        for (key, OverlaidKey { state, written }) in self.keys {
+            guards.push(ValueGuard { key: key.clone(), version: state.version });
+            if let Some(lifespan) = written {
+                let edit = state.value.map(|value| ValueEdit::Set(value.bytes, lifespan));
+                steps.push(ValueStep::new(key, edit.unwrap_or(ValueEdit::Delete)));
+            }
+        }
+        // One read alone is true for the moment in which it was made.
+        if steps.is_empty() && guards.len() <= 1 {
+            return Ok(true);
+        }
+        let Some(outcomes) = commit(store, guards, steps).await? else { return Ok(false) };
+        let failed = outcomes.into_iter().find_map(Result::err);
+        failed.map_or(Ok(true), |error| Err(in_part(error)))
+    }
+}
+
+fn length(state: &ValueState) -> usize {
+    state.value.as_ref().map_or(0, |value| value.bytes.len())
+}
+
+/// Counts the tries of a command whose keys others change.
+#[derive(Debug, Default)]
+pub struct Attempts {
+    failed: u32,
+    first_failure: Option<Instant>,
+}
+
+impl Attempts {
+    /// Waits for the time of the next try. Fails if there were enough.
+    pub async fn again(&mut self) -> Result<(), Resp> {
+        if self.first_failure.get_or_insert_with(Instant::now).elapsed() > CONTENDED_MAX {
+            let text = "TRYAGAIN other clients keep changing the keys; nothing was written";
+            return Err(Resp::fixed_error(text));
+        }
+        self.failed += 1;
+        if self.failed > EAGER_TRIES {
+            let pause_ms = rand::random_range(0..self.failed.min(PAUSE_MS_MAX));
+            sleep(Duration::from_millis(pause_ms.into())).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+"""Nodes that speak Redis, Debian's own server beside them, and a client that shows every byte."""
+
+import asyncio
+import contextlib
+import pathlib
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import dataclass
+from typing import Any, Self
+
+from .cluster import Cluster, cluster
+from .node import Node, free_port
+from .programs import program
+from .waiting import eventually
+
+Word = bytes | str | int | float
+# No answer takes longer, even on a busy machine.
+ANSWER_S = 30.0
+
+
+@dataclass(frozen=True)
+class RedisError:
+    """An answer that is an error."""
+
+    text: str
+
+
+@dataclass
+class RespFrame:
+    """An answer or a message: its bytes, and what they mean. A status is a `str`, and a map is a flat list."""
+
+    raw: bytes
+    value: Any
+
+
+def request(*words: Word) -> bytes:
+    parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
+
+
+class RedisClient:
+    """One connection. `await client("GET", "k")` is the answer; an error is an answer, too."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader, self.writer = reader, writer
+
+    @classmethod
+    async def connect(cls, port: int, version: int = 2) -> Self:
+        client = cls(*await asyncio.open_connection("127.0.0.1", port))
+        if version != 2:
+            assert isinstance(await client("HELLO", version), list)
+        return client
+
+    async def __call__(self, *words: Word) -> Any:
+        self.send([words])
+        return await self.next()
+
+    def send(self, commands: Iterable[Iterable[Word]]) -> None:
+        self.writer.write(b"".join(request(*words) for words in commands))
+
+    async def pipeline(self, commands: list[Any]) -> list[Any]:
+        self.send(commands)
+        return [frame.value for frame in await self.frames(len(commands))]
+
+    async def next(self) -> Any:
+        return (await self.frames(1))[0].value
+
+    async def frames(self, count: int) -> list[RespFrame]:
+        async with asyncio.timeout(ANSWER_S):
+            return [await self._frame() for _ in range(count)]
+
+    async def rest(self) -> bytes:
+        """All that comes until the server closes the connection."""
+        async with asyncio.timeout(ANSWER_S):
+            return await self.reader.read()
+
+    async def _frame(self) -> RespFrame:
+        line = await self.reader.readuntil(b"\r\n")
+        mark, text = line[:1], line[1:-2].decode(errors="replace")
+        if mark in b"+-":
+            return RespFrame(line, text if mark == b"+" else RedisError(text))
+        if mark == b":":
+            return RespFrame(line, int(text))
+        if mark == b"_" or text == "-1":
+            return RespFrame(line, None)
+        if mark in b"$=":
+            body = await self.reader.readexactly(int(text) + 2)
+            return RespFrame(line + body, body[4 if mark == b"=" else 0 : -2])
+        assert mark in b"*%~>", line
+        items = [await self._frame() for _ in range(int(text) * (2 if mark == b"%" else 1))]
+        return RespFrame(line + b"".join(item.raw for item in items), [item.value for item in items])
+
+    def close(self) -> None:
+        self.writer.close()
+
+
+async def answers(port: int) -> None:
+    """Waits until a server serves clients."""
+
+    async def serves() -> bool:
+        with contextlib.closing(await RedisClient.connect(port)) as client:
+            return await client("PING") in ("PONG", RedisError("NOAUTH Authentication required."))
+
+    await eventually(serves, 20, f"port {port} serves")
+
+
+def open_redis(node: Node) -> Node:
+    """Gives a node a port for Redis, from its next start on: `node.redis_port`."""
+    node.redis_port = free_port()
+    node.args += ["--set", f"redis.listen=127.0.0.1:{node.redis_port}"]
+    return node
+
+
+async def start_all(nodes: Cluster) -> None:
+    for node in nodes:
+        node.launch()
+    await asyncio.gather(*(node.ready(30) for node in nodes))
+
+    async def is_whole() -> bool:
+        members = list((await nodes[0].members()).values())
+        is_busy = any(it["slots_claiming"] or it["slots_under_replicated"] or it["slots_astray"] for it in members)
+        all_serve = all(it["serving"] == "full" and it["slots_owned"] for it in members)
+        return len(members) == len(nodes) and len({it["view_hash"] for it in members}) == 1 and all_serve and not is_busy
+
+    if len(nodes) > 1:
+        await eventually(is_whole, 60)
+    await asyncio.gather(*(answers(node.redis_port) for node in nodes))
+
+
+@contextlib.asynccontextmanager
+async def redis_cluster(size: int, on_disk: bool = False, **options: Any) -> AsyncIterator[Cluster]:
+    """A cluster as `cluster` makes it, in which each node has a `redis_port`."""
+    async with cluster(size, start=False, **options) as nodes:
+        for node in nodes:
+            open_redis(node)
+            if on_disk:
+                node.args += ["--set", f"data_dir={nodes.folder}/{node.name}"]
+        await start_all(nodes)
+        yield nodes
+
+
+@dataclass
+class RedisServer:
+    port: int
+    pid: int
+
+
+@contextlib.asynccontextmanager
+async def redis_server(*options: Word) -> AsyncIterator[RedisServer]:
+    """Debian's server, without a disk."""
+    path, port = program("redis-server"), free_port()
+    assert path, "there is no redis-server: run .ci/test setup"
+    with tempfile.TemporaryDirectory(prefix="orbweb-redis-") as folder:
+        words = [path, "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", folder, *options]
+        with (pathlib.Path(folder) / "log").open("wb") as log:
+            process = subprocess.Popen([str(word) for word in words], stdin=subprocess.DEVNULL, stdout=log)
+        try:
+            await answers(port)
+            yield RedisServer(port, process.pid)
+        finally:
+            process.kill()
+            process.wait()

@@ -1,0 +1,123 @@
+"""Sends the same commands to Redis and to a node, and compares the bytes; and makes up such commands by a seed."""
+
+import random
+import time
+from collections.abc import Callable
+from typing import Self
+
+from .redis import RedisClient, RespFrame, Word
+
+Command = list[Word]
+# The two servers run a command at different moments, so these answers may differ by some seconds.
+CLOCKED = {"TTL": 1, "EXPIRETIME": 1, "PTTL": 1000, "PEXPIRETIME": 1000}
+CLOCK_S = 100
+# Keys of one slot, of others, and odd ones.
+KEYS: list[Word] = ["{a}1", "{a}2", "{a}3", "b", "c", "d", "", b"\xff\r\n"]
+VALUES: list[Word] = ["", "x", "hello world", b"\0\xff\r\n", 0, 7, -3, "007", " 1", 2**63 - 2, -(2**63) + 1]
+NUMBERS: list[Word] = [0, 1, -1, 2, 5, -4, 40, -40, "x", "1.5", "", "+1"]
+BAD_TIMES: list[Word] = [0, -5, "soon", 2**63 - 1]
+
+
+class Twins:
+    """A connection to Redis and one to a node, which get the same commands."""
+
+    def __init__(self, judge: RedisClient, node: RedisClient) -> None:
+        self.judge, self.node = judge, node
+
+    @classmethod
+    async def connect(cls, judge: int, node: int, version: int = 2) -> Self:
+        return cls(await RedisClient.connect(judge, version), await RedisClient.connect(node, version))
+
+    async def agree(self, commands: list[Command]) -> list[RespFrame]:
+        """Sends them as one pipeline, and returns the answers."""
+        self.judge.send(commands)
+        self.node.send(commands)
+        wanted, got = await self.judge.frames(len(commands)), await self.node.frames(len(commands))
+        for at, (command, want, have) in enumerate(zip(commands, wanted, got, strict=True)):
+            assert is_same(command, want, have), f"{command}: {have.raw}, not {want.raw}, after {commands[:at]}"
+        return got
+
+    async def hear_the_same(self) -> int:
+        """Compares all that has come and wasn't read. Its order is left out: Redis has none among patterns."""
+        self.judge.send([["PING", "end"]])
+        wanted = []
+        while (frame := (await self.judge.frames(1))[0]).value not in (b"end", [b"pong", b"end"]):
+            wanted.append(frame.raw)
+        got = [frame.raw for frame in await self.node.frames(len(wanted))]
+        assert sorted(got) == sorted(wanted)
+        self.node.send([["PING", "end"]])
+        assert (await self.node.frames(1))[0].raw == frame.raw
+        return len(wanted)
+
+
+def is_same(command: Command, want: RespFrame, have: RespFrame) -> bool:
+    name = str(command[0]).upper()
+    if name in CLOCKED and all(isinstance(frame.value, int) and frame.value > 0 for frame in (want, have)):
+        return abs(want.value - have.value) < CLOCK_S * CLOCKED[name]
+    if (name == "KEYS" or "CHANNELS" in str(command[1:2])) and isinstance(want.value, list):
+        return len(want.raw) == len(have.raw) and sorted(want.value) == sorted(have.value)
+    return want.raw == have.raw
+
+
+class ValueCommands:
+    """Commands on a few keys, with right and wrong arguments."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        # Each time differs from all others by more than a test takes, so both servers see them in one order.
+        self.times = iter(self.random.sample(range(1000, 100_000_000, 10 * CLOCK_S), 20_000))
+        self.now = int(time.time())
+
+    def key(self) -> Word:
+        return self.random.choice(KEYS)
+
+    def time(self, unit: str) -> Word:
+        if self.random.random() < 0.15:
+            # The largest number is a date that Redis takes, beyond the hundred years that a node does.
+            return self.random.choice(BAD_TIMES[: 3 if unit == "PXAT" else 4])
+        return (next(self.times) + (self.now if "AT" in unit else 0)) * (1000 if unit[0] == "P" else 1)
+
+    def options(self, *words: str) -> Command:
+        chosen = self.random.choices(words, k=self.random.choice([0, 1, 1, 2, 3]))
+        return [part for word in chosen for part in ([word, self.time(word)] if word[:2] in ("EX", "PX") else [word])]
+
+    def command(self) -> Command:
+        """A command that may stand in a transaction, too."""
+        pick, key = self.random.choice, self.key
+        some = range(self.random.randint(1, 4))
+        expire, unit = pick([("EXPIRE", "EX"), ("PEXPIRE", "PX"), ("EXPIREAT", "EXAT"), ("PEXPIREAT", "PXAT")])
+        makers: list[Callable[[], Command]] = [
+            lambda: ["SET", key(), pick(VALUES)],
+            lambda: ["set", key(), pick(VALUES), *self.options("NX", "xx", "GET", "KEEPTTL", "EX", unit, "PERSIST")],
+            lambda: [pick(["GET", "GET", "STRLEN", "TYPE", "GETDEL", "INCR", "DECR", "PERSIST"]), key()],
+            lambda: [pick(["SETNX", "GETSET", "APPEND", "INCRBY", "DECRBY"]), key(), pick(VALUES)],
+            lambda: pick([["SETEX", key(), self.time("EX"), "x"], ["PSETEX", key(), self.time("PX"), 1]]),
+            lambda: ["GETEX", key(), *self.options("PERSIST", "PX", unit, "NX")],
+            lambda: [pick(["MGET", "MGET", "EXISTS", "TOUCH", "DEL", "UNLINK"]), *(key() for _ in some)],
+            lambda: [pick(["MSET", "MSETNX"]), *(word for _ in some for word in (key(), pick(VALUES)))],
+            lambda: [expire, key(), self.time(unit), *self.options("NX", "XX", "gt", "LT", "GT", "lt", "no")],
+            lambda: [pick(["GETRANGE", "SUBSTR"]), key(), pick(NUMBERS), pick(NUMBERS)],
+            lambda: ["SETRANGE", key(), pick(NUMBERS), pick(VALUES)],
+            lambda: [pick(["RENAME", "RENAMENX"]), key(), key()],
+            lambda: ["COPY", key(), key(), *pick([[], ["REPLACE"], ["db", 1], ["DB", 16], ["DB"]])],
+            lambda: pick([["MOVE", key(), pick([0, 1, -1])], ["SELECT", pick([0, 0, 0, 1, 16, "x"])]]),
+            lambda: ["INCRBYFLOAT", pick(["f", "{a}f"]), pick([0.5, -0.25, "3e2", "-7", "x", "inf", "nan", ""])],
+            lambda: pick([["PING"], ["ECHO", pick(VALUES)], ["PUBLISH", "nobody", "x"], ["UNWATCH"]]),
+        ]
+        command = pick(makers)()
+        spoil = self.random.random()
+        return command[:-1] or command if spoil < 0.02 else [*command, "more"] if spoil < 0.04 else command
+
+    def batch(self) -> list[Command]:
+        """Some commands for one pipeline. No transaction is open after it, but keys may be watched."""
+        pick, kind = self.random.choice, self.random.random()
+        commands = [self.command() for _ in range(self.random.randint(0, 8))]
+        if kind < 0.35:
+            stray = pick([[]] * 12 + [[["MULTI"]], [["WATCH", "b"]], [["NOTHING", "a"]], [["DBSIZE"], ["GET", "b"]]])
+            return [["MULTI"], *commands, *stray, pick([["EXEC"]] * 9 + [["DISCARD"]])]
+        if kind < 0.55:
+            return [["WATCH", *(self.key() for _ in range(pick([1, 1, 3])))]]
+        if kind < 0.6:
+            patterns = ["*", "{a}*", "?", "[b-c]", "[^b]*", "*[1f]", "\\b", ""]
+            return [pick([["KEYS", pick(patterns)]] * 4 + [["DBSIZE"], ["FLUSHDB"], ["EXEC"], ["DISCARD"]])]
+        return [*commands, *([pick(list(CLOCKED)), self.key()] for _ in range(2))]

@@ -1,0 +1,169 @@
+"""Measures GET, SET and PUBLISH with `redis-benchmark`, with and without pipelining, at four systems in turns; run by
+`tests/measure redis`.
+
+One node holds one copy, as one Redis does. Two nodes hold two, as a primary with a replica does that is sent `WAIT 1` after
+each SET or each pipeline of them. `redis-benchmark` can't send two commands, so a client of this file sends those. Clients
+connect to the first server; the one subscriber connects to the last. CPU is that of all servers, with what they use when nothing
+happens; the clients share this machine's cores."""
+
+import argparse
+import asyncio
+import contextlib
+import pathlib
+import random
+import select
+import socket
+import statistics
+import subprocess
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from harness import eventually
+from harness.figures import add_numbers, machine, parser, tell
+from harness.programs import program
+from harness.redis import RedisClient, redis_cluster, redis_server, request
+
+# So often each client sends in a first run, which shows how many requests fit into the time.
+TRIAL_TURNS = 50
+# So the benchmark writes the numbers in its keys.
+KEY = "key:{:012}"
+
+
+@dataclass
+class RedisSystem:
+    name: str
+    ports: list[int]
+    pids: list[int]
+    # Whether a client must ask for the second copy.
+    waits: bool = False
+
+    def cpu_seconds(self) -> float:
+        threads = (thread for pid in self.pids for thread in pathlib.Path(f"/proc/{pid}/task").iterdir())
+        return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
+
+
+def benchmark(port: int, command: str, requests: int, pipeline: int, options: argparse.Namespace) -> float:
+    """Returns the seconds that it took. The benchmark ends at the first error."""
+    value = "v" * options.size
+    arguments = {"GET": ["key:__rand_int__"], "SET": ["key:__rand_int__", value], "PUBLISH": ["news", value]}
+    words = [program("redis-benchmark"), "-p", port, "-c", options.clients, "-P", pipeline, "-n", requests]
+    words += ["-r", options.keys, "--csv", command, *arguments[command]]
+    done = subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0 and "rror" not in done.stderr, done.stderr
+    return requests / float(done.stdout.splitlines()[-1].split(",")[1].strip('"'))
+
+
+def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Namespace) -> float:
+    """The same for SETs with a WAIT behind each pipeline. The requests are made beforehand."""
+    keys = [KEY.format(random.randrange(options.keys)) for _ in range(options.keys)]
+    sets = [request("SET", key, "v" * options.size) for key in keys]
+    batches = [b"".join(random.choices(sets, k=pipeline)) + request("WAIT", 1, 0) for _ in range(options.keys)]
+    answer, unsent, open_batches = b"+OK\r\n" * pipeline + b":1\r\n", requests // pipeline, 0
+    with contextlib.ExitStack() as stack:
+        poll, clients, heard = stack.enter_context(select.epoll()), {}, {}
+        for _ in range(options.clients):
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+            clients[client.fileno()] = client
+            poll.register(client, select.EPOLLIN)
+        began, free = time.monotonic(), list(clients)
+        while unsent or open_batches:
+            for file in free[:unsent]:
+                unsent, open_batches, heard[file] = unsent - 1, open_batches + 1, b""
+                clients[file].sendall(batches[unsent % len(batches)])
+            free, events = [], poll.poll(30)
+            assert events, "no answer"
+            for file, _ in events:
+                heard[file] += clients[file].recv(65536) or b"closed"
+                assert answer.startswith(heard[file]), heard[file]
+                if heard[file] == answer:
+                    free.append(file)
+                    open_batches -= 1
+        return time.monotonic() - began
+
+
+@contextlib.contextmanager
+def subscribed(port: int) -> Iterator[None]:
+    """A subscriber in a process of its own, which throws its messages away."""
+    with socket.create_connection(("127.0.0.1", port)) as subscriber:
+        subscriber.sendall(request("SUBSCRIBE", "news"))
+        assert subscriber.recv(100).endswith(b":1\r\n")
+        with subprocess.Popen(["cat"], stdin=subscriber, stdout=subprocess.DEVNULL) as reader:
+            try:
+                yield
+                assert reader.poll() is None, "the server has closed the subscriber's connection"
+            finally:
+                reader.kill()
+
+
+def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Namespace) -> dict[str, float]:
+    def send(requests: int) -> float:
+        if system.waits and command == "SET":
+            return set_and_wait(system.ports[0], requests, pipeline, options)
+        return benchmark(system.ports[0], command, requests, pipeline, options)
+
+    with subscribed(system.ports[-1]) if command == "PUBLISH" else contextlib.nullcontext():
+        trial = TRIAL_TURNS * options.clients
+        requests = max(int(trial / send(trial * pipeline) * options.seconds), trial) * pipeline
+        before = system.cpu_seconds()
+        seconds = send(requests)
+        cpu = system.cpu_seconds() - before
+    return {"per_second": round(requests / seconds), "cpu_us": round(cpu * 1e6 / requests, 2)}
+
+
+async def start_systems(stack: contextlib.AsyncExitStack) -> list[RedisSystem]:
+    one = await stack.enter_async_context(redis_server())
+    primary = await stack.enter_async_context(redis_server("--repl-diskless-sync-delay", 0))
+    replica = await stack.enter_async_context(redis_server("--replicaof", "127.0.0.1", primary.port))
+    with contextlib.closing(await RedisClient.connect(primary.port)) as client:
+
+        async def replicates() -> bool:
+            return await client.pipeline([["SET", "first", 1], ["WAIT", 1, 100]]) == ["OK", 1]
+
+        await eventually(replicates, 20)
+    systems = [RedisSystem("one Redis", [one.port], [one.pid])]
+    systems.append(RedisSystem("Redis and replica", [primary.port, replica.port], [primary.pid, replica.pid], True))
+    for size, name in [(1, "one node"), (2, "two nodes")]:
+        nodes = await stack.enter_async_context(redis_cluster(size, one_thread=False))
+        systems.append(RedisSystem(name, [node.redis_port for node in nodes], [node.pid for node in nodes]))
+    return systems
+
+
+async def measure(options: argparse.Namespace) -> dict[str, Any]:
+    found: dict[str, Any] = {"machine": machine(), "clients": options.clients, "bytes": options.size, "cases": {}}
+    async with contextlib.AsyncExitStack() as stack:
+        systems = await start_systems(stack)
+        for system in systems:
+            with contextlib.closing(await RedisClient.connect(system.ports[0])) as client:
+                sets = [["SET", KEY.format(n), "v" * options.size] for n in range(options.keys)]
+                assert set(await client.pipeline(sets)) == {"OK"}
+        for command in ("GET", "SET", "PUBLISH"):
+            for pipeline in (1, options.pipeline):
+                rounds = [[run(it, command, pipeline, options) for it in systems] for _ in range(options.rounds)]
+                for system, runs in zip(systems, zip(*rounds, strict=True), strict=True):
+                    medians = {figure: statistics.median(each[figure] for each in runs) for figure in runs[0]}
+                    found["cases"][f"{command}, {pipeline} at once, {system.name}"] = {**medians, "runs": runs}
+    return found
+
+
+def main() -> None:
+    numbers = {
+        "seconds": (1, "about how long each run lasts"),
+        "rounds": (3, "runs of each case at each system; the median counts"),
+        "clients": (50, "connections"),
+        "pipeline": (16, "requests that a connection sends at once, in the cases with pipelining"),
+        "size": (100, "bytes of a value and of a message"),
+        "keys": (10_000, "different keys"),
+    }
+    options = add_numbers(parser(__doc__, "redis"), numbers).parse_args()
+    found = asyncio.run(measure(options))
+    rows = [
+        (case, f"{figures['per_second']:>9,.0f} a second, {figures['cpu_us']:6.2f} µs of CPU for each")
+        for case, figures in found["cases"].items()
+    ]
+    tell(found, rows, options.json)
+
+
+if __name__ == "__main__":
+    main()

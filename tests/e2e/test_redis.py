@@ -1,0 +1,309 @@
+"""The door for Redis: Debian's server judges its answers, and it keeps the cluster's promises."""
+
+import asyncio
+import contextlib
+import itertools
+import random
+import socket
+import time
+
+import pytest
+from harness import API_KEY, eventually
+from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, request, start_all
+from harness.redis_judge import Twins, ValueCommands
+
+# Commands that look at all keys ask each slot.
+FEW_SLOTS = "slots = 256\n"
+MIB = 1 << 20
+
+
+async def connect(node, version=2):
+    return await RedisClient.connect(node.redis_port, version)
+
+
+def is_error(answer, *words):
+    return isinstance(answer, RedisError) and all(word in answer.text for word in words)
+
+
+@pytest.mark.parametrize("version", [2, 3])
+async def test_commands_on_values_get_the_answers_of_redis(version):
+    async with redis_cluster(2, more=FEW_SLOTS) as c, redis_server() as judge:
+        twins = [await Twins.connect(judge.port, node.redis_port, version) for node in c]
+        commands, ends = ValueCommands(seed=version), set()
+        for _ in range(700):
+            batch = commands.batch()
+            last = (await commands.random.choice(twins).agree(batch))[-1]
+            if batch[0] == ["MULTI"]:
+                ends.add(type(last.value))
+        # Transactions have run, met a change, been refused, and been discarded.
+        assert ends == {list, type(None), RedisError, str}
+
+
+@pytest.mark.parametrize("version", [2, 3])
+async def test_subscribers_hear_what_they_hear_of_redis(version):
+    async with redis_cluster(2) as c, redis_server() as judge:
+        *subscribers, publisher = [
+            await Twins.connect(judge.port, node.redis_port, version) for node in (c[0], c[1], c[0])
+        ]
+        pick, heard = random.Random(version).choice, 0
+        names = ["a", "b", "ab", "a#1", "", b"\xff\r\n"]
+        patterns = ["*", "a*", "?", "[ab]b", "[^a]*", "a\\#?", "[a-"]
+        for _ in range(250):
+            letter, topics = pick([("", names), ("P", patterns), ("S", names)])
+            change = pick(
+                [[f"{letter}SUBSCRIBE", pick(topics), pick(topics)]] * 4
+                + [[f"{letter}UNSUBSCRIBE", pick(topics), pick(topics)]] * 4
+                + [["GET", "k"], ["PING"], ["SUBSCRIBE"]]
+            )
+            subscriber = pick(subscribers)
+            for client in (subscriber.judge, subscriber.node):
+                client.send([change])
+            await subscriber.hear_the_same()
+            question = pick(
+                [["NUMPAT"], ["CHANNELS"], ["CHANNELS", "a*"], ["SHARDCHANNELS"], ["CHANNELS", 1, 2]]
+                + [["NUMSUB", *names], ["SHARDNUMSUB", *names]]
+            )
+            await publisher.agree([[pick(["PUBLISH", "SPUBLISH"]), pick(names), pick(names)], ["PUBSUB", *question]])
+            heard += sum([await subscriber.hear_the_same() for subscriber in subscribers])
+        assert heard > 100
+        for subscriber, letter in itertools.product(subscribers, ["", "P", "S"]):
+            await subscriber.agree([["RESET"], [f"{letter}SUBSCRIBE", "a"], *[[f"{letter}UNSUBSCRIBE"]] * 2])
+
+
+async def test_the_handshake_and_bad_input_get_the_answers_of_redis():
+    async with redis_cluster(1, more=FEW_SLOTS) as c, redis_server() as judge:
+        twins = await Twins.connect(judge.port, c[0].redis_port)
+        lines = """HELLO 4; HELLO x; HELLO 3 what; AUTH x; AUTH default x; AUTH alice x; AUTH a b c; CLIENT GETNAME
+            CLIENT SETNAME web-1; client getname; CLIENT SETNAME é; CLIENT; CLIENT what; CLIENT ID 1; CLIENT NO-EVICT on
+            CLIENT MAINT_NOTIFICATIONS on; CLUSTER NODES; CONFIG GET databases; CONFIG GET what; CONFIG GET; PING a b
+            ROLE; WAIT 0 0; WAIT x 0; WAIT 0 -1; SCAN x; SCAN 0; SCAN 0 COUNT 0; SCAN 0 MATCH; FLUSHDB x; MULTI; EXEC x
+            EXEC; SET k 1 EXAT 1; GET k; SET k 0.1; INCRBYFLOAT k 0.2; DECRBY k -9223372036854775808; SCAN 0 TYPE list
+            SCAN 0 MATCH k* TYPE string; SELECT 3; SET k 3; FLUSHDB ASYNC; RESET; GET k; FLUSHALL; DBSIZE; PUBSUB"""
+        await twins.agree([command.split() for line in lines.splitlines() for command in line.split(";")])
+        await twins.agree([["what" * 50, "a\r\nb", "c" * 100, "d" * 100, "e"]])
+        hello = await twins.node("HELLO", 3, "SETNAME", "web-2")
+        assert hello[::2] == (await twins.judge("HELLO", 3))[::2]
+        assert b"name=web-2 " in await twins.node("CLIENT", "LIST")
+        assert b"loading:0\r\n" in await twins.node("INFO")
+        assert b"cmdstat_client|setname:calls=2\r\n" in await twins.node("INFO", "commandstats")
+        served = {row[0]: row for row in await twins.node("COMMAND")}
+        for name, arity, _, *keys in (row[:6] for row in await twins.judge("COMMAND") if row[0] in served):
+            assert served[name][1] == arity, name
+            assert served[name][3:6] == keys or name in (b"spublish", b"ssubscribe", b"sunsubscribe"), name
+
+        for sent in [
+            b"\r\nECHO \"a\\x41\\n b\"\necho 'it\\'s'\r\n*0\r\nQUIT\r\nPING\r\n",
+            b"PING\r\n*x\r\n",
+            b"*1\r\n$-1\r\n",
+            b"*1\r\n$600000000\r\n",
+            b"*1\r\n:1\r\n",
+            b'ECHO "a\r\n',
+            b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET k 1\r\n",
+        ]:
+            rude = await Twins.connect(judge.port, c[0].redis_port)
+            rude.judge.writer.write(sent)
+            rude.node.writer.write(sent)
+            assert await rude.node.rest() == await rude.judge.rest(), sent
+        await twins.agree([["GET", "k"]])
+
+
+async def test_a_request_beyond_a_limit_gets_an_error_and_the_connection_goes_on():
+    async with redis_cluster(1) as c:
+        client, largest = await connect(c[0]), b"v" * (10 * MIB)
+        assert await client("SET", "large", largest) == "OK"
+        for words, said in [
+            (["SET", "k" * 20_000, "v"], "the key has 20000 bytes; at most 16384"),
+            (["MSET", "a", 1, "b", largest + b"v"], "at most 10485760"),
+            (["APPEND", "large", "v"], "10485760"),
+            (["SETRANGE", "a", 2**63 - 1, "v"], "10485760"),
+            (["SET", "a", b"v" * (65 * MIB)], "67108864 bytes"),
+            (["PUBLISH", "a", b"v" * (12 * MIB)], "11534336"),
+            (["PSUBSCRIBE", "*" * 2000], "the pattern has 2000 bytes"),
+            (["MGET", *["large"] * 4], "bytes"),
+        ]:
+            assert is_error(await client(*words), said), words[0]
+        queued = await client.pipeline([["MULTI"], *[["SET", "a", largest]] * 7, ["EXEC"]])
+        assert is_error(queued[-2], "of a transaction may have") and is_error(queued[-1], "EXECABORT")
+        assert await client("EXISTS", "a", "b") == 0
+        assert await client.pipeline([["GET", "large"]] * 5) == [largest] * 5
+
+
+async def test_a_client_may_write_a_long_pipeline_before_it_reads():
+    async with redis_cluster(1) as c:
+        value, count = b"v" * 20_000, 1000
+        client = await connect(c[0])
+        client.writer.transport.pause_reading()
+        client.send([["SET", "k", value], ["GET", "k"]] * count)
+        await asyncio.wait_for(client.writer.drain(), 30)
+        client.writer.write_eof()
+        client.writer.transport.resume_reading()
+        assert await client.rest() == b"+OK\r\n$20000\r\n%s\r\n" % value * count
+
+
+async def test_an_unknown_command_is_logged_once_counted_and_slowed_down():
+    async with redis_cluster(1) as c:
+        client = await connect(c[0])
+        await client.pipeline([["CLIENT", "SETNAME", "worker-1"], ["CLIENT", "SETINFO", "LIB-NAME", "queues"]])
+        began = time.monotonic()
+        await client.pipeline([["LPUSH", "jobs", 1]] * 180 + [[f"other{n}"] for n in range(100)])
+        # 200 refusals pass at once, and then 100 a second.
+        assert time.monotonic() - began > 0.7
+        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="lpush") == 180
+        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="other") == 100 - 63
+        await c[0].says("other62")
+        (line,) = [line for line in c[0].log.splitlines() if "lpush" in line]
+        assert all(word in line for word in ("redis.unknown_command", "worker-1", "queues"))
+
+
+async def test_a_password_or_an_api_key_lets_a_client_in():
+    password = "p-e2e-5d1c9a7f3b"
+    more = f'[redis]\npassword = "{password}"\napi_keys = true\n'
+    async with redis_cluster(1, more=more) as c, redis_server("--requirepass", password) as judge:
+        twins = await Twins.connect(judge.port, c[0].redis_port)
+        assert is_error(await twins.node("HELLO", 3), "NOAUTH HELLO must be called")
+        assert is_error(await twins.node("AUTH", "x" * 20_000), "NOAUTH")
+        wrong = [["GET", "k"], ["SUBSCRIBE", "a"], ["MULTI"], ["AUTH", "x"], ["HELLO", 3, "AUTH", "default", "x"]]
+        await twins.agree([*wrong, ["AUTH", password], ["SET", "k", 1], ["RESET"], ["GET", "k"]])
+        assert isinstance(await twins.node("HELLO", 3, "AUTH", "default", API_KEY), list)
+        assert await twins.node("GET", "k") == b"1"
+
+
+async def test_messages_of_one_sender_keep_their_order_and_follow_its_writes():
+    async with redis_cluster(2) as c:
+        sender, subscriber, reader = await connect(c[0]), await connect(c[1]), await connect(c[1])
+        await subscriber("PSUBSCRIBE", "room*")
+        sender.send(words for n in range(300) for words in (["SET", n, n], ["PUBLISH", f"room{n % 7}", n]))
+        for n in range(300):
+            assert (await subscriber.next())[2:] == [b"room%d" % (n % 7), b"%d" % n]
+            assert await reader("GET", n) == b"%d" % n
+
+
+async def test_a_subscriber_that_does_not_read_is_closed_and_holds_nobody_up():
+    async with redis_cluster(1) as c:
+        sender, quick, payload = await connect(c[0]), await connect(c[0]), b"m" * MIB
+        await quick("SUBSCRIBE", "a")
+        with socket.create_connection(("127.0.0.1", c[0].redis_port)) as slow:
+            slow.sendall(request("SUBSCRIBE", "a"))
+            assert slow.recv(100).endswith(b":1\r\n")
+            for sent in itertools.count():
+                receivers = await sender("PUBLISH", "a", payload)
+                assert await quick.next() == [b"message", b"a", payload]
+                if receivers == 1:
+                    break
+                assert sent < 200
+            await eventually(
+                lambda: c[0].counter("orbweb_port_refusals_total", protocol="redis", reason="slow_subscriber")
+            )
+
+
+async def test_scan_meets_each_key_once_and_values_end_in_time():
+    async with redis_cluster(2, more=FEW_SLOTS) as c:
+        one, other = await connect(c[0]), await connect(c[1])
+        keys = [b"k%d" % n for n in range(1000)] + [b"{k}%d" % n for n in range(1000)]
+        assert await one("MSET", *(word for key in keys for word in (key, key))) == "OK"
+        assert await other("MGET", *keys) == keys
+        found, cursor = [], None
+        while cursor != b"0":
+            cursor, page = await other("SCAN", cursor or 0)
+            found += page
+        assert sorted(found) == sorted(keys)
+        assert await one("SET", "short", 1, "PX", 50) == "OK"
+
+        async def has_ended():
+            return await other("GET", "short") is None
+
+        await eventually(has_ended)
+        assert await other("DBSIZE") == len(keys)
+
+
+async def test_commands_that_read_before_they_write_lose_no_update():
+    async with redis_cluster(2) as c:
+
+        async def count(node):
+            client = await connect(node)
+            for _ in range(20):
+                both = [["MULTI"], ["INCRBYFLOAT", "x", 0.5], ["INCRBYFLOAT", "y", 0.5], ["EXEC"]]
+                assert all(isinstance(total, bytes) for total in (await client.pipeline(both))[-1])
+                done = None
+                while done is None:
+                    _, seen = await client.pipeline([["WATCH", "z"], ["GET", "z"]])
+                    writes = [["MULTI"], ["INCR", "beside"], ["SET", "z", int(seen or 0) + 1], ["EXEC"]]
+                    done = (await client.pipeline(writes))[-1]
+
+        await asyncio.gather(*(count(node) for node in [*c, *c]))
+        assert await (await connect(c[0]))("MGET", "x", "y", "z", "beside") == [b"40", b"40", b"80", b"80"]
+
+
+async def test_nothing_is_lost_or_done_twice_when_a_node_is_killed():
+    async with redis_cluster(3) as c:
+        rounds, counters, sums, winners = 120, 12, [], []
+
+        async def work(client, name):
+            for n in range(rounds):
+                if (name, n) == (0, rounds // 3):
+                    c[2].kill()
+                commands = [["INCR", f"sum{n % counters}"], ["SET", f"lock{n}", name, "NX"], ["SET", f"{name}:{n}", n]]
+                total, won, stored = await client.pipeline(commands)
+                assert isinstance(total, int) and won in ("OK", None) and stored == "OK", (total, won, stored)
+                sums.append((n % counters, total))
+                winners.extend([(n, b"%d" % name)] * (won == "OK"))
+
+        clients = [await connect(c[name % 2]) for name in range(8)]
+        assert await clients[0]("WAIT", 1, 0) == 1
+        await asyncio.gather(*(work(client, name) for name, client in enumerate(clients)))
+        each = len(clients) * rounds // counters
+        assert sorted(sums) == list(itertools.product(range(counters), range(1, each + 1)))
+        assert sorted(winners) == list(enumerate(await clients[0]("MGET", *(f"lock{n}" for n in range(rounds)))))
+        for name, client in enumerate(clients):
+            assert await client("MGET", *(f"{name}:{n}" for n in range(rounds))) == [b"%d" % n for n in range(rounds)]
+
+
+async def test_each_node_is_a_sentinel_that_names_itself_and_knows_the_living():
+    async with redis_cluster(2) as c:
+        client = await connect(c[0])
+        assert await client("SENTINEL", "get-master-addr-by-name", "mymaster") == [b"127.0.0.1", b"%d" % c[0].redis_port]
+        assert await client("SENTINEL", "get-master-addr-by-name", "other") is None
+        assert is_error(await client("SENTINEL", "replicas", "other"), "No such master")
+        assert await client("SENTINEL", "masters") == [await client("SENTINEL", "master", "mymaster")]
+
+        async def names(*nodes):
+            ports = [entry[entry.index(b"port") + 1] for entry in await client("SENTINEL", "sentinels", "mymaster")]
+            return ports == [b"%d" % node.redis_port for node in nodes]
+
+        await eventually(lambda: names(c[1]), 10)
+        c[1].kill()
+        await eventually(names, 10)
+
+
+async def test_a_full_node_refuses_and_drops_nothing():
+    async with redis_cluster(1, more='memory_max = "128MiB"\n') as c:
+        client, value = await connect(c[0]), b"v" * 200_000
+        for stored in itertools.count():
+            if (answer := await client("SET", stored, value, "EX", 1000)) != "OK":
+                break
+            assert stored < 1000
+        assert answer == RedisError("OOM command not allowed when used memory > 'maxmemory'.")
+        assert stored > 50
+        assert await client.pipeline([["STRLEN", n] for n in range(stored + 1)]) == [len(value)] * stored + [0]
+        assert await client("DEL", *range(stored)) == stored
+
+        async def has_room():
+            return await client("SET", "again", value) == "OK"
+
+        await eventually(has_room, 20)
+
+
+async def test_values_outlast_a_stop_of_all_nodes():
+    async with redis_cluster(2, on_disk=True, peers=True) as c:
+        with contextlib.closing(await connect(c[0])) as client:
+            await client.pipeline([["SET", n, n] for n in range(100)])
+            await client.pipeline([["DEL", 0], ["INCR", 1], ["EXPIRE", 2, 1000], ["MOVE", 3, 5]])
+        for node in c:
+            node.terminate()
+        for node in c:
+            assert await node.exit_code(30) == 0
+        await start_all(c)
+        client = await connect(c[1])
+        assert await client("MGET", *range(100)) == [None, b"2", b"2", None, *(b"%d" % n for n in range(4, 100))]
+        assert 900 < await client("TTL", 2) <= 1000
+        assert await client.pipeline([["TTL", 4], ["SELECT", 5], ["GET", 3]]) == [-1, "OK", b"3"]

@@ -1,0 +1,88 @@
+//! Feeds the reader of RESP whole and in pieces, and runs each command on values that it finds. What is read must not
+//! depend on the pieces, and must be the same when it is written and read again.
+use bytes::BytesMut;
+use orbweb::redis::commands::{self, CommandKind};
+use orbweb::redis::glob;
+use orbweb::redis::resp::{
+    RequestReader, RespFault, RespLimits, RespRequest, RespVersion, write_push,
+};
+use orbweb::redis::values::{ValueCall, ValueOverlay};
+
+use super::{outcome, size};
+
+const LIMITS: RespLimits = RespLimits { words_max: 12, bytes_max: 400 };
+const NO_LIMITS: RespLimits = RespLimits { words_max: usize::MAX, bytes_max: usize::MAX };
+/// Commands of one input that run. Each may make a value of megabytes.
+const RUN_MAX: usize = 16;
+
+/// The words of each request; none for one that was too large.
+type Requests = Vec<Vec<Vec<u8>>>;
+
+pub(crate) fn run(input: &[u8]) -> u64 {
+    let whole = read(input, usize::MAX, LIMITS);
+    for piece in [1, 7] {
+        assert_eq!(read(input, piece.max(input.len() / 1_024), LIMITS), whole, "in pieces");
+    }
+    let (requests, fault) = whole;
+    let (mut values, mut answers) = (ValueOverlay::default(), Vec::new());
+    for request in requests.iter().filter(|words| !words.is_empty()).take(RUN_MAX) {
+        let words: Vec<_> = request.iter().map(Vec::as_slice).collect();
+        let mut written = BytesMut::new();
+        write_push(&words, RespVersion::Two, &mut written);
+        assert_eq!(read(&written, usize::MAX, NO_LIMITS), (vec![request.clone()], None));
+        answers.push(answer(&words, &mut values));
+    }
+    outcome((fault.map(|it| std::mem::discriminant(&it)), size(requests.len()), answers.last()))
+}
+
+fn read(bytes: &[u8], piece: usize, limits: RespLimits) -> (Requests, Option<RespFault>) {
+    let (mut reader, mut input, mut got) = (RequestReader::default(), BytesMut::new(), Vec::new());
+    for piece in bytes.chunks(piece) {
+        input.extend_from_slice(piece);
+        while let Some(next) = reader.next(&mut input, limits).transpose() {
+            got.push(match next {
+                Ok(RespRequest::Command(words)) => words.iter().map(|it| it.to_vec()).collect(),
+                Ok(RespRequest::TooLarge) => Vec::new(),
+                Err(fault) => return (got, Some(fault)),
+            });
+        }
+    }
+    (got, None)
+}
+
+/// The command, and the first byte of its answer.
+fn answer(words: &[&[u8]], values: &mut ValueOverlay) -> (&'static str, u8) {
+    let found = commands::find(words);
+    let answer = match found.as_ref().map(|command| command.kind) {
+        Ok(CommandKind::Read(plan) | CommandKind::Write(plan)) => {
+            let plan = plan(&ValueCall { words, database: 0, now_ms: 1_800_000_000_000 });
+            plan.map_or_else(|error| error, |plan| plan.run_on(values))
+        }
+        Ok(_) => {
+            let [.., pattern, name] = words else { return ("", 0) };
+            let pattern = &pattern[..pattern.len().min(glob::PATTERN_BYTES_MAX)];
+            return ("", glob::fits(pattern, name).into());
+        }
+        Err(fault) => fault.reply(words),
+    };
+    let mut out = BytesMut::new();
+    answer.write(RespVersion::Three, &mut out);
+    if out[0] == b'-' {
+        assert_eq!(out.iter().position(|byte| *byte == b'\n'), Some(out.len() - 1), "{answer:?}");
+    }
+    (found.map_or("", |command| command.name), out[0])
+}
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    [
+        "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n10\r\n*2\r\n$4\r\nincr\r\n$1\r\nk\r\n",
+        "*0\r\n*-1\r\n\r\n*1\r\n$500\r\nab",
+        "set k \"a\\x41\\n\" nx get px 9223372036854775807\nget 'k'\r\ngetex k exat 1\n",
+        "set k 1.5e3 ex 10\nincrbyfloat k -.25E-2\nexpire k -9223372036854775808 lt\npexpiretime k\n",
+        "setrange k 5 abc\ngetrange k -9223372036854775808 9223372036854775807\nappend k x\n",
+        "msetnx a 1 b 2\nrename a c\ncopy b c db 1 replace\nmove b 15\ndecrby c 7\nmget a b c\n",
+        "psubscribe *[^a-c\\]]?* name\nclient nothing\nnothing \"a\\r\\nb\"\n",
+    ]
+    .map(|seed| seed.as_bytes().to_vec())
+    .into()
+}
