@@ -2,7 +2,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use tokio::time::sleep;
 
 use super::RedisDoor;
@@ -19,6 +18,8 @@ pub(super) struct RedisConnection {
     session: RedisSession,
     /// Whether no more input comes.
     has_ended: bool,
+    /// What was wrong with the input. The answers to the requests before it still go out.
+    fault: Option<RespFault>,
 }
 
 /// Why the connection takes no further request now.
@@ -37,7 +38,7 @@ enum Standstill {
 impl RedisConnection {
     pub(super) fn new(door: Arc<RedisDoor>, PortConnection { wire, seat }: PortConnection) -> Self {
         let session = RedisSession::new(door, seat);
-        Self { wire, reader: RequestReader::default(), session, has_ended: false }
+        Self { wire, reader: RequestReader::default(), session, has_ended: false, fault: None }
     }
 
     pub(super) async fn serve(mut self) -> Result<(), WireError> {
@@ -68,6 +69,8 @@ impl RedisConnection {
             let Self { wire, reader, session, .. } = self;
             if session.has_quit {
                 return Ok(Standstill::Quit);
+            } else if let Some(fault) = self.fault {
+                return Ok(Standstill::Fault(fault));
             }
             if !wire.is_backed_up() {
                 session.subscriptions.deliver(session.version, &mut wire.output)?;
@@ -84,7 +87,7 @@ impl RedisConnection {
                 }
                 Ok(Some(RespRequest::TooLarge)) => session.refuse_large(&mut wire.output),
                 Ok(None) => return Ok(Standstill::NoRequest),
-                Err(fault) => return Ok(Standstill::Fault(fault)),
+                Err(fault) => return Ok(Standstill::Fault(*self.fault.insert(fault))),
             };
             if fate != RequestFate::Taken {
                 self.reader.put_back();
@@ -121,13 +124,7 @@ impl RedisConnection {
 
     /// Waits until the client has read its answers, or has sent more.
     async fn wait_for_reader(&mut self) -> Result<(), WireError> {
-        // After an exchange that left something unwritten, the next one tells when the output is empty.
-        if let Some(news) = self.wire.exchange(false).now_or_never() {
-            self.note(news?);
-        }
-        if !self.wire.is_backed_up() {
-            return Ok(());
-        } else if self.has_ended || self.wire.input.len() > WAITING_INPUT_BYTES_MAX {
+        if self.has_ended || self.wire.input.len() > WAITING_INPUT_BYTES_MAX {
             return self.wire.flush().await;
         }
         tokio::select! {

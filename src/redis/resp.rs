@@ -11,6 +11,9 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 pub use reader::{RequestReader, RespFault, RespLimits, RespRequest, Words};
 
+/// Roughly what the mark, the length and the ends of lines add to a value.
+const FRAMING_BYTES: usize = 8;
+
 /// The version of RESP that a connection speaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RespVersion {
@@ -80,6 +83,20 @@ impl Resp {
     /// Names and their values.
     pub fn map<const N: usize>(fields: [(&str, Resp); N]) -> Self {
         Self::Map(fields.into_iter().flat_map(|(name, value)| [Self::bulk(name), value]).collect())
+    }
+
+    /// Roughly the bytes that it has on the wire.
+    pub fn bytes(&self) -> usize {
+        FRAMING_BYTES
+            + match self {
+                Self::Status(text) | Self::Error(text) => text.len(),
+                Self::Bulk(bytes) => bytes.len(),
+                Self::Text(text) => text.len(),
+                Self::Array(items) | Self::Set(items) | Self::Map(items) | Self::Push(items) => {
+                    items.iter().map(Self::bytes).sum()
+                }
+                Self::Integer(_) | Self::Nil | Self::NilArray => 0,
+            }
     }
 
     /// Appends it as it goes over the wire.

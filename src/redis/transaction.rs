@@ -2,8 +2,10 @@
 //! them. A command that looks at all keys, or a script, parts a transaction in two.
 use std::collections::BTreeMap;
 
+use tokio::task::coop::consume_budget;
+
 use super::commands::{CommandKind, RedisCommand};
-use super::errors::NO_MEMORY;
+use super::errors::{ANSWER_BYTES_MAX, NO_MEMORY, long_answer};
 use super::resp::{Resp, Words};
 use super::session::RedisSession;
 use super::values::{PlanAnswers, ValueCall, ValuePlan, database, read_keys, run_plans};
@@ -14,6 +16,8 @@ use crate::protocol::value::{KeySpace, ValueGuard, ValueKey, ValueVersion};
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Bytes counted for each of their words, beside its length.
 const WORD_BYTES: usize = 64;
+/// An answer of so many bytes is always given: it may tell what a write has done.
+const SHORT_ANSWER_BYTES: usize = 256;
 
 pub(super) const NOT_INSIDE: Resp =
     Resp::fixed_error("ERR Command not allowed inside a transaction");
@@ -174,7 +178,7 @@ async fn exec(session: &mut RedisSession) -> Result<Resp, Resp> {
     let queued = queued.unwrap_or_default();
     let mut guards: Vec<_> =
         watched.into_iter().map(|(key, version)| ValueGuard { key, version }).collect();
-    let (mut answers, mut rest) = (Vec::with_capacity(queued.len()), &queued[..]);
+    let (mut answers, mut rest) = (ExecAnswers::default(), &queued[..]);
     while !rest.is_empty() || !guards.is_empty() {
         let parting = rest.iter().position(QueuedCommand::parts_transaction);
         let part;
@@ -183,7 +187,23 @@ async fn exec(session: &mut RedisSession) -> Result<Resp, Resp> {
             return Ok(Resp::NilArray);
         }
     }
-    Ok(Resp::Array(answers))
+    Ok(Resp::Array(answers.answers))
+}
+
+/// The answers to the commands of a transaction. Once they are too large, errors take the place of the long ones.
+#[derive(Default)]
+struct ExecAnswers {
+    answers: Vec<Resp>,
+    bytes: usize,
+}
+
+impl ExecAnswers {
+    fn push(&mut self, answer: Resp) {
+        let bytes = answer.bytes();
+        self.bytes += bytes;
+        let fits = self.bytes <= ANSWER_BYTES_MAX || bytes <= SHORT_ANSWER_BYTES;
+        self.answers.push(if fits { answer } else { long_answer() });
+    }
 }
 
 /// Runs the commands on values, and then the others. Returns `false` if a guard didn't hold.
@@ -191,13 +211,14 @@ async fn run_part(
     session: &mut RedisSession,
     part: &[QueuedCommand],
     guards: &[ValueGuard],
-    answers: &mut Vec<Resp>,
+    answers: &mut ExecAnswers,
 ) -> Result<bool, Resp> {
     let plans = plans(session, part);
     let ran = run_plans(&session.door.parts.store, &plans, guards).await?;
     let Some(PlanAnswers { answers: planned, failure }) = ran else { return Ok(false) };
     let mut planned = planned.into_iter();
     for queued in part {
+        consume_budget().await;
         answers.push(match (queued.command.kind, &failure) {
             (CommandKind::Read(_) | CommandKind::Write(_), _) => {
                 planned.next().unwrap_or(Resp::Nil)

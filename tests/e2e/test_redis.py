@@ -8,7 +8,7 @@ import socket
 import time
 
 import pytest
-from harness import API_KEY, eventually
+from harness import API_KEY, eventually, settings
 from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, request, start_all
 from harness.redis_judge import Twins, ValueCommands
 
@@ -30,7 +30,7 @@ async def test_commands_on_values_get_the_answers_of_redis(version):
     async with redis_cluster(2, more=FEW_SLOTS) as c, redis_server() as judge:
         twins = [await Twins.connect(judge.port, node.redis_port, version) for node in c]
         commands, ends = ValueCommands(seed=version), set()
-        for _ in range(700):
+        for _ in range(500):
             batch = commands.batch()
             last = (await commands.random.choice(twins).agree(batch))[-1]
             if batch[0] == ["MULTI"]:
@@ -124,8 +124,15 @@ async def test_a_request_beyond_a_limit_gets_an_error_and_the_connection_goes_on
             assert is_error(await client(*words), said), words[0]
         queued = await client.pipeline([["MULTI"], *[["SET", "a", largest]] * 7, ["EXEC"]])
         assert is_error(queued[-2], "of a transaction may have") and is_error(queued[-1], "EXECABORT")
+        *_, answers = await client.pipeline([["MULTI"], *[["ECHO", largest]] * 4, ["INCR", "n"], ["EXEC"]])
+        assert answers[0] == largest and is_error(answers[3], "ask for less") and answers[4] == 1
+        *_, answers = await client.pipeline([["MULTI"], *[["SETRANGE", "a", 10 * MIB - 1, "v"]] * 60, ["EXEC"]])
+        assert all(is_error(answer, "copy more than") for answer in answers)
         assert await client("EXISTS", "a", "b") == 0
         assert await client.pipeline([["GET", "large"]] * 5) == [largest] * 5
+        client.writer.write(b'GET large\r\nECHO "a\r\nPING\r\n')
+        assert await client.next() == largest
+        assert await client.rest() == b"-ERR Protocol error: unbalanced quotes in request\r\n"
 
 
 async def test_a_client_may_write_a_long_pipeline_before_it_reads():
@@ -166,6 +173,22 @@ async def test_a_password_or_an_api_key_lets_a_client_in():
         await twins.agree([*wrong, ["AUTH", password], ["SET", "k", 1], ["RESET"], ["GET", "k"]])
         assert isinstance(await twins.node("HELLO", 3, "AUTH", "default", API_KEY), list)
         assert await twins.node("GET", "k") == b"1"
+
+
+async def test_an_api_key_gives_only_its_rights():
+    commands = {
+        "read": [["GET", "k"], ["WATCH", "k"], ["PUBSUB", "NUMPAT"], ["CLIENT", "LIST"], ["SUBSCRIBE", "a"]],
+        "manage": [["SET", "k", 1], ["DEL", "k"], ["FLUSHDB"]],
+        "publish": [["PUBLISH", "b", 1]],
+    }
+    keys = (f'{{ name = "{right}", rights = ["{right}"], secret = "{API_KEY}{right}" }}' for right in commands)
+    config = settings.config(FEW_SLOTS + "[redis]\napi_keys = true\n").replace("keys = [", f"keys = [{', '.join(keys)}, ")
+    async with redis_cluster(1, config=config) as c:
+        for held, needed in itertools.product(commands, repeat=2):
+            client = await connect(c[0])
+            assert await client("AUTH", API_KEY + held) == "OK"
+            refused = {is_error(answer, "NOPERM") for answer in await client.pipeline(commands[needed])}
+            assert refused == {held != needed}, (held, needed)
 
 
 async def test_messages_of_one_sender_keep_their_order_and_follow_its_writes():

@@ -143,7 +143,9 @@ impl ChoreGroup<'_> {
             if !watched.iter().all(|guard| values.satisfies(guard)) {
                 return Ok(None);
             }
-            let ends = self.chores.iter().map(|chore| chore.run_on(&mut values)).collect();
+            let ends = (self.chores.iter())
+                .map(|chore| values.check_size().map(|()| chore.run_on(&mut values)))
+                .collect::<Result<_, _>>()?;
             if values.commit(store).await? {
                 return Ok(Some(ends));
             }

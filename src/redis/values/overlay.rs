@@ -15,6 +15,8 @@ use crate::store::Store;
 
 /// Bytes of an overlay. It has room for several of the largest values.
 const OVERLAY_BYTES_MAX: usize = 64 << 20;
+/// Bytes that the steps on one overlay may copy. A step on a long value copies all of it, and holds a thread meanwhile.
+const COPIED_BYTES_MAX: u64 = 512 << 20;
 /// For so long, a command is tried again while others change its keys.
 const CONTENDED_MAX: Duration = Duration::from_secs(5);
 /// So many tries follow each other at once. After them, clients make way for each other by pauses.
@@ -28,6 +30,8 @@ pub struct ValueOverlay {
     keys: BTreeMap<ValueKey, OverlaidKey>,
     /// Roughly the bytes of the keys and their values.
     bytes: usize,
+    /// The bytes of all values that steps have made.
+    copied_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -60,6 +64,10 @@ impl ValueOverlay {
     }
 
     pub(super) fn check_size(&self) -> Result<(), Resp> {
+        if self.copied_bytes > COPIED_BYTES_MAX {
+            let text = format!("ERR the commands copy more than {COPIED_BYTES_MAX} bytes together");
+            return Err(Resp::error(text));
+        }
         let text = || format!("ERR the keys and values have more than {OVERLAY_BYTES_MAX} bytes");
         (self.bytes <= OVERLAY_BYTES_MAX).then_some(()).ok_or_else(|| Resp::error(text()))
     }
@@ -81,6 +89,7 @@ impl ValueOverlay {
         let outcome = step.run(&mut key.state.value);
         self.bytes += length(&key.state);
         if step.writes() && outcome.is_done() {
+            self.copied_bytes += if step.edit.adds() { length(&key.state) as u64 } else { 0 };
             key.written = Some(match step.edit {
                 ValueEdit::Set(_, end) | ValueEdit::End(end) if end != Lifespan::Unchanged => end,
                 _ if outcome.before.is_none() => Lifespan::Endless,
