@@ -12,6 +12,7 @@ use super::error::ApiError;
 use super::fields::Params;
 use super::methods::{self, FieldSpec, Flag, Json, List, Map, may, need};
 use super::results::ResultReply;
+use super::values::as_one_request;
 use super::{Api, json_in_parts};
 use crate::config::ApiKey;
 use crate::protocol::codes::ErrorCode;
@@ -53,7 +54,7 @@ impl Api {
         body: &[u8],
     ) -> Result<Box<RawValue>, ApiError> {
         if method == "batch" {
-            return self.batch(key, Params::read(body)?).await;
+            return as_one_request(self.batch(key, Params::read(body)?)).await;
         }
         Ok(raw(&ResultReply { result: self.call(key, method, body).await? }))
     }

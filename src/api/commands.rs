@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use super::call::{BATCH_COMMANDS_MAX, raw, some_at_once};
 use super::error::{ApiError, ErrorBody};
 use super::fields::Params;
+use super::values::as_one_request;
 use super::{Api, json, trace};
 use crate::config::ApiKey;
 
@@ -44,8 +45,9 @@ pub(super) async fn post(
     let asked = trace::asked(request.headers());
     let (key, body) = api.admit(request).await?;
     let commands = read(&body)?;
+    let answers = as_one_request(api.answer_all(key, &commands));
     // Callers split the answer at line feeds, so none follows the last line.
-    Ok(json(&trace::within(asked, api.answer_all(key, &commands)).await.join("\n")))
+    Ok(json(&trace::within(asked, answers).await.join("\n")))
 }
 
 impl Api {

@@ -52,6 +52,14 @@ impl<'a> Params<'a> {
         value.map(|value| typed(name, value)).transpose()
     }
 
+    /// Takes a field that may be left out or `null`. Other empty values are valid contents.
+    pub(super) fn unless_null<T: Deserialize<'a>>(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<T>, ApiError> {
+        self.take(name).map_or(Ok(None), |value| typed(name, value))
+    }
+
     /// Takes a field in which `null` and other empty values are valid contents.
     pub(super) fn payload(&mut self, name: &str) -> Option<&'a RawValue> {
         self.take(name)

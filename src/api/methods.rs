@@ -8,15 +8,16 @@ use super::error::ApiError;
 use super::fields::Params;
 use super::{
     Api, activity, channels, cluster, connections, departure, find, overview, ports, rpc,
-    subscriptions, tokens, users,
+    subscriptions, tokens, users, values,
 };
 pub(super) use crate::config::ApiRight::{self, Manage, Publish, Read};
 use crate::protocol::channel::CHANNEL_BYTES_MAX;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 12] = [
+const METHODS: [&[ApiMethod]; 13] = [
     channels::METHODS,
     users::METHODS,
+    values::METHODS,
     subscriptions::METHODS,
     connections::METHODS,
     tokens::METHODS,

@@ -21,6 +21,7 @@ use crate::mailbox::{CoreSender, ShardReceiver};
 use crate::memory::Memory;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::time::WallClock;
+use crate::store::Store;
 use crate::traces::Tracer;
 
 mod activity;
@@ -61,6 +62,7 @@ mod tests;
 mod tokens;
 mod trace;
 mod users;
+mod values;
 mod welcome;
 
 pub use activity::{ClusterEvents, Top};
@@ -80,14 +82,27 @@ use owners::Owners;
 pub use ports::{ClosedPorts, ClosedWay};
 pub use report::{Located, NodeRef, NodeReport, NodeState, ServingState};
 pub use users::USERS_MAX;
+use values::ApiValues;
+pub use values::VALUES_TOLD_BYTES_MAX;
 
 /// Longest body of a call in bytes: enough for the largest batch or broadcast.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
+
+/// The ways by which the API asks the cores.
+pub struct ApiCores {
+    /// For channels and users.
+    pub cores: CoreSender,
+    /// The shard in whose name it asks them.
+    pub shard: ShardId,
+    /// For values.
+    pub store: Store,
+}
 
 /// The HTTP side of a node, without the connections of clients.
 pub struct Api {
     keys: Vec<ApiKey>,
     owners: Owners,
+    values: ApiValues,
     /// Bytes that a publication may have.
     message_bytes_max: usize,
     /// The backends that answer methods.
@@ -107,10 +122,10 @@ pub struct Api {
 }
 
 impl Api {
-    /// An API that asks `cores` in the name of `shard`.
+    /// The API of a node that starts.
     pub fn new(
         config: &Config,
-        (cores, shard): (CoreSender, ShardId),
+        ApiCores { cores, shard, store }: ApiCores,
         hooks: Hooks,
         facts: Arc<dyn NodeFacts>,
         metrics: ApiMetrics,
@@ -123,6 +138,7 @@ impl Api {
                 channels: config.channels.clone(),
                 asker: Arc::new(Asker::new(cores, shard)),
             },
+            values: ApiValues(store),
             message_bytes_max: config.bounds.message_bytes(),
             hooks,
             departure: facts.departure(),
@@ -144,6 +160,7 @@ impl Api {
         Arc::new(Self {
             keys: config.api.keys.all(),
             owners: Owners { channels: config.channels.clone(), asker: self.owners.asker.clone() },
+            values: self.values.clone(),
             message_bytes_max: config.bounds.message_bytes(),
             hooks,
             facts: self.facts.clone(),

@@ -35,8 +35,10 @@ mod publish;
 mod rows;
 mod rpc;
 mod users;
+mod values;
 
 const KEY: &str = "0123456789abcdef";
+const STORE_SHARD: ShardId = ShardId(5);
 const EPOCH: StreamEpoch =
     StreamEpoch { epoch: Epoch { term: 3, owner: Incarnation(7) }, index: 5 };
 const EPOCH_TEXT: &str = "3.5.00000000000000000000000000000007";
@@ -184,22 +186,29 @@ fn node_with(config: &Config, reasons: Vec<String>) -> Node {
     let departure = Departure::default();
     let registry = Arc::new(registry);
     let facts = Arc::new(Facts { reasons, registry, departure: departure.clone() });
-    let (cores, memory) = ((cores, ShardId(4)), Memory::default());
+    let store = Store::new(cores.clone(), STORE_SHARD, config.slots);
+    let (store_replies, store_mailbox) = ShardSender::channel();
+    tokio::spawn(store.clone().read_replies(store_mailbox));
+    let (cores, memory) = (ApiCores { cores, shard: ShardId(4), store }, Memory::default());
     let api = Api::new(config, cores, rpc::hooks(), facts, metrics, memory, time::wall);
     let asked = Arc::new(Mutex::new(Vec::new()));
     tokio::spawn(api.read_replies(mailbox));
     let seen = asked.clone();
     tokio::spawn(async move {
+        let mut values = values::KeptValues::default();
         while let Some(event) = events.recv().await {
             let (id, reply) = match event {
                 Event::Request(request) => {
-                    let reply = core(request.channel.as_str(), &request.ask);
+                    let reply = values.reply(&request.ask);
+                    let reply =
+                        reply.unwrap_or_else(|| core(request.channel.as_str(), &request.ask));
                     let asked = (request.channel.to_string(), request.ask);
                     seen.lock().expect("no panic").push(asked);
                     (request.id, reply)
                 }
                 other => panic!("the API never sends {other:?}"),
             };
+            let replies = if id.shard == STORE_SHARD { &store_replies } else { &replies };
             replies.push(ShardMessage::Reply { number: id.number, reply });
         }
     });

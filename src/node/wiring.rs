@@ -25,13 +25,13 @@ use super::started::Started;
 use super::traces;
 use super::{Node, fatal};
 use crate::api::admin::{Caller, page_router};
-use crate::api::{Api, ApiMetrics, NodeFacts, admin_router, client_router};
+use crate::api::{Api, ApiCores, ApiMetrics, NodeFacts, admin_router, client_router};
 use crate::bus::{Bus, BusMetrics};
 use crate::config::Config;
 use crate::data_dir::health::HealthMetrics;
 use crate::data_dir::lived::Lived;
 use crate::delivery::core::Core;
-use crate::delivery::event::{CoreStatus, Event, ShardId};
+use crate::delivery::event::{CoreStatus, Event};
 use crate::engine::{Engine, LinkNews, Progress, Visitor};
 use crate::gateway::socket::Listener;
 use crate::gateway::socket::tls::Certificate;
@@ -166,10 +166,10 @@ pub(super) async fn start<L: Listener>(
         tasks.part("certificate of clients", renewed);
     }
 
-    let shard = (api_shard, answers);
+    let ways = (ApiCores { cores: core.clone(), shard: api_shard, store: store.clone() }, answers);
     let reports = Reports::default();
     let telling = Telling { hooks: &hook_stats, reports: &reports };
-    let api = serve_backends(&ground, &facts, metrics, telling, shard, events, &mut tasks)?;
+    let api = serve_backends(&ground, &facts, metrics, telling, ways, events, &mut tasks)?;
     super::bus::share(&ground, api.clone(), sharing, &mut tasks);
 
     let post = Arc::new(Post::new(id.incarnation, peers.clone(), outlook.clone()));
@@ -310,7 +310,7 @@ fn serve_backends(
     facts: &Arc<LocalFacts>,
     metrics: ApiMetrics,
     Telling { hooks: hook_stats, reports }: Telling<'_>,
-    (shard, answers): (ShardId, ShardReceiver),
+    (cores, answers): (ApiCores, ShardReceiver),
     events: mpsc::Receiver<EventBatch>,
     tasks: &mut Started,
 ) -> anyhow::Result<Arc<ArcSwap<Api>>> {
@@ -321,7 +321,7 @@ fn serve_backends(
         let (reports, core) = (reports.clone(), core.clone());
         tasks.part("events", news::tell(events, recipients, reports, core, clocks.wall));
     }
-    let (cores, memory) = ((core.clone(), shard), ground.memory.clone());
+    let memory = ground.memory.clone();
     let api = Api::new(config, cores, hooks, facts.clone(), metrics, memory, clocks.wall);
     tasks.part("answers of the API", api.read_replies(answers));
     let api = Arc::new(ArcSwap::new(api));

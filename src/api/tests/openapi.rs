@@ -116,6 +116,7 @@ async fn the_table_names_exactly_what_is_answered() {
         match method.name {
             "publish" => call["data"] = json!(1),
             "broadcast" => call = json!({"channels": ["chat:x", "nope:x"], "data": 1}),
+            "value_set" => call["value"] = json!("1"),
             "history" => call["limit"] = json!(1),
             "revoke_token" => call["uid"] = json!("t"),
             _ => {}

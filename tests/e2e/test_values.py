@@ -1,0 +1,33 @@
+"""Values through the server API, on three nodes."""
+
+import asyncio
+
+from harness import eventually
+from harness.redis import redis_cluster
+
+import redis
+
+
+async def test_services_and_clients_of_redis_share_values_that_outlive_a_node() -> None:
+    async with redis_cluster(3) as c:
+        client = redis.Redis("127.0.0.1", c[1].redis_port, socket_timeout=20)
+        await c[0].call("value_set", key="from the api", b64value="AP8=", ttl_ms=600_000)
+        assert client.get("from the api") == b"\0\xff" and 500 < client.ttl("from the api") <= 600
+        client.set("from redis", "ä")
+        assert await c[2].call("value_get", key="from redis") == {"found": True, "value": "ä"}
+
+        tries = [c[n % 3].call("value_set", key="lock", value=str(n), if_absent=True) for n in range(12)]
+        [winner] = [n for n, result in enumerate(await asyncio.gather(*tries)) if result["done"]]
+        # So many keys that the node which dies owns some.
+        keys = [f"count:{n}" for n in range(40)]
+        add = [{"value_add": {"key": key, "by": 1}} for key in keys]
+        await asyncio.gather(*(node.post("batch", commands=add, parallel=True) for node in c))
+
+        c[0].kill()
+        assert (await c[1].post("batch", commands=add))["replies"] == [{"value_add": {"number": 4}}] * len(keys)
+        assert await c[2].call("value_delete", key="lock", if_value="another") == {"done": False}
+        assert await c[2].call("value_delete", key="lock", if_value=str(winner)) == {"done": True}
+
+        await c[1].call("value_set", key="brief", value="", ttl_ms=50)
+        await eventually(lambda: not client.exists("brief"), 10, "the end of a value")
+        assert await c[2].call("value_get", key="brief") == {"found": False}
