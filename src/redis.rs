@@ -6,6 +6,7 @@
 //! - `connection` moves the bytes of one client, `session` decides about each of its commands, and `pipeline` has those
 //!   that are under way together.
 //! - [`values`]: commands on values; `transaction`: `MULTI` and `WATCH`; `surveys`: commands that ask all nodes.
+//! - [`script`]: scripts in Lua.
 //! - `pubsub`: subscriptions and their messages; [`glob`]: their patterns.
 //! - `greeting`, `client`, `info` and `sentinel` answer about the connection, the node and the cluster.
 //! - `refusals` tells operators of commands that the node lacks, and `errors` has what clients are told.
@@ -20,6 +21,7 @@ mod pipeline;
 mod pubsub;
 mod refusals;
 pub mod resp;
+pub mod script;
 mod sentinel;
 mod session;
 mod surveys;
@@ -40,6 +42,7 @@ use commands::CommandCounts;
 pub use commands::is_served;
 use connection::RedisConnection;
 use refusals::UnknownCommands;
+use script::Scripts;
 
 /// The version of Redis that the node claims to be. Libraries infer from it what they may send.
 const CLAIMED_VERSION: &str = "7.2.0";
@@ -72,6 +75,7 @@ pub struct RedisDoor {
     opened: Instant,
     counts: CommandCounts,
     unknown: UnknownCommands,
+    scripts: Scripts,
 }
 
 impl RedisDoor {
@@ -79,7 +83,8 @@ impl RedisDoor {
     pub fn new(parts: RedisParts, registry: &mut Registry) -> Self {
         parts.bus.set_matcher(BusSpace::Redis, glob::fits);
         let (counts, unknown) = (CommandCounts::default(), UnknownCommands::new(registry));
-        Self { parts, opened: Instant::now(), counts, unknown }
+        let scripts = Scripts::new(parts.store.clone(), parts.bus.clone(), parts.wall);
+        Self { parts, opened: Instant::now(), counts, unknown, scripts }
     }
 }
 

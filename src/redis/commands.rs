@@ -57,6 +57,8 @@ pub enum CommandKind {
     Survey(RedisSurvey),
     /// It begins, guards or ends a transaction.
     Transaction(TransactionVerb),
+    /// It runs or keeps a script. The rights of the client hold for each command of that.
+    Script,
     /// This node answers it alone.
     Local(LocalAnswer),
     /// The same, even before the client has logged in.
@@ -163,6 +165,7 @@ impl RedisCommand {
     pub fn allows(&self, rights: PortRights) -> bool {
         match self.kind {
             CommandKind::Write(_) | CommandKind::Survey(RedisSurvey::Flush { .. }) => rights.manage,
+            CommandKind::Script if self.name == "script|flush" => rights.manage,
             CommandKind::Publish(_) => rights.publish,
             CommandKind::Read(_)
             | CommandKind::Subscribe(_)

@@ -11,6 +11,7 @@ use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
 use super::refusals::RefusalPace;
 use super::resp::{Resp, RespLimits, RespVersion};
+use super::script::{ScriptAnswer, ScriptCaller};
 use super::transaction::{self, RedisTransaction};
 use super::values::{ValueCall, ValuePlan, run_plans};
 use crate::bus::BusSpace;
@@ -178,6 +179,7 @@ impl RedisSession {
                 self.door.parts.bus.room().await;
                 Ok(self.publish(space, words))
             }
+            CommandKind::Script => self.run_script(words).await,
             _ => Err(transaction::NOT_INSIDE),
         };
         answer.unwrap_or_else(|error| error)
@@ -193,6 +195,15 @@ impl RedisSession {
             Ok(ran) => ran.and_then(|mut ran| ran.answers.pop()).unwrap_or(Resp::Nil),
             Err(error) => error,
         }
+    }
+
+    async fn run_script(&mut self, words: &[&[u8]]) -> Result<Resp, Resp> {
+        let caller = ScriptCaller { database: self.database, rights: self.rights.ok_or(NO_LOGIN)? };
+        let ScriptAnswer { reply, unknown } = self.door.scripts.run(words, caller).await;
+        if let Some(name) = unknown {
+            self.note_unknown(&name);
+        }
+        Ok(reply)
     }
 
     fn publish(&self, space: BusSpace, words: &[&[u8]]) -> Resp {

@@ -59,7 +59,7 @@ impl QueuedCommand {
 
     /// Whether it reaches values without a plan.
     fn parts_transaction(&self) -> bool {
-        matches!(self.command.kind, CommandKind::Survey(_))
+        matches!(self.command.kind, CommandKind::Survey(_) | CommandKind::Script)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The table of all commands.
 use super::CommandKind::{
-    self, Family, Greeting, Local, Publish, Read, Subscribe, Survey, Transaction, Unsubscribe,
-    Write,
+    self, Family, Greeting, Local, Publish, Read, Script, Subscribe, Survey, Transaction,
+    Unsubscribe, Write,
 };
 use super::{KeyPlaces, RedisCommand, describe, unknown_subcommand};
 use crate::bus::BusSpace::{Redis, RedisSharded};
@@ -82,6 +82,16 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     row("discard", 1, Transaction(TransactionVerb::Discard)),
     keyed("watch", -2, ALL, Transaction(TransactionVerb::Watch)),
     row("unwatch", 1, Local(transaction::unwatch)),
+    // Scripts
+    row("eval", -3, Script),
+    row("evalsha", -3, Script),
+    row("eval_ro", -3, Script),
+    row("evalsha_ro", -3, Script),
+    row("script", -2, Family),
+    row("script|load", 3, Script),
+    row("script|exists", -3, Script),
+    row("script|flush", -2, Script),
+    row("script|kill", 2, Script),
     // Messages
     row("publish", 3, Publish(Redis)),
     row("spublish", 3, Publish(RedisSharded)),

@@ -1,0 +1,161 @@
+//! The limits of scripts, and the patterns beside Lua's own. tests/e2e/test_redis_scripts.py compares the rest with Redis.
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::memory::Memory;
+use crate::protocol::time;
+
+fn trial(source: &str, arguments: &[&str]) -> ScriptTrial {
+    let call = ScriptCall {
+        text: ScriptText::new(source.as_bytes()).expect("a short script").into(),
+        keys: Vec::new(),
+        arguments: arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect(),
+        caller: ScriptCaller { database: 0, rights: PortRights::ALL },
+        may_write: true,
+    };
+    ScriptTrial::new(
+        call.into(),
+        ValueOverlay::default(),
+        Bus::alone(Memory::default()),
+        time::wall,
+    )
+}
+
+fn assert_fails(result: Result<Resp, Resp>, words: &str, source: &str) {
+    let (Ok(reply) | Err(reply)) = result;
+    let fits = matches!(&reply, Resp::Error(text) if text.contains(words));
+    assert!(fits, "{source}: {:.200}, not {words}", format!("{reply:?}"));
+}
+
+#[test]
+fn no_script_runs_for_long() {
+    for source in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "local function again() return again() end again()",
+        "xpcall(function() while true do end end, function() while true do end end)",
+        "xpcall(error, function() while true do end end)",
+        "return ('a'):rep(40):find(('a*'):rep(40) .. 'b')",
+        "return pcall(string.gsub, ('a'):rep(60000), '.-.-b', '')",
+        "local s = ('a'):rep(1e6) return s:find(s:sub(1, 60000) .. 'b', 1, true)",
+        "local t = {} for n = 1, 1e5 do t[n] = -n end table.sort(t)",
+        "local t = {} for n = 1, 60 do t = {t, t} end return cjson.encode(t)",
+        // Few instructions, each of them costly.
+        "local s = ('a'):rep(2e6) while true do s:upper() end",
+    ] {
+        let result = sandbox::run(&mut trial(source, &[]));
+        assert!(result.is_err(), "{source} would count");
+        assert_fails(result, "instructions", source);
+    }
+}
+
+#[test]
+fn no_script_takes_much_memory() {
+    for source in [
+        "local s = 'a' while true do s = s .. s end",
+        "local t = {} for n = 1, 60 do t = {t, t} end return t",
+        "local t = {} t[1] = t return t",
+        "local s, t = ('a'):rep(1e6), {} for n = 1, 100 do t[n] = s end return t",
+    ] {
+        let result = sandbox::run(&mut trial(source, &[]));
+        assert!(result.is_err(), "{source} would count");
+        assert_fails(result, "bytes; it has changed nothing", source);
+    }
+}
+
+#[test]
+fn functions_refuse_what_would_keep_them_in_c() {
+    for (source, words) in [
+        ("table.insert({}, -2^31, 1)", "out of bounds"),
+        ("return unpack({}, -2^31, 2^31 - 1)", "out of bounds"),
+        ("error(#(''):rep(2^31 - 1) .. ' bytes')", "0 bytes"),
+        ("return ('a'):find(('a?'):rep(1e5))", "longer than"),
+        ("error(('a'):rep(30000):match(('a?'):rep(30000)):len() .. ' fit')", "30000 fit"),
+        (
+            "local function deep() local _, why = pcall(deep) error(why, 0) end deep()",
+            "stack overflow",
+        ),
+        ("local function deep() table.sort({1, 2}, deep) end deep()", "stack overflow"),
+        ("return cjson.decode(('['):rep(1e5))", "recursion limit"),
+        ("local t = {} t.t = t return cjson.encode(t)", "excessive nesting"),
+        (
+            "local t = {} for n = 1, 7996 do t[n] = 'k' end return redis.call('mget', unpack(t))",
+            "ERR",
+        ),
+        (
+            "local s = ('a'):rep(1e6) while true do redis.call('publish', 'c', s) end",
+            "may write and publish",
+        ),
+    ] {
+        assert_fails(sandbox::run(&mut trial(source, &[])), words, source);
+    }
+}
+
+#[test]
+fn a_script_reaches_nothing_outside() {
+    let source = "local names = {} for name in pairs(_G) do names[#names + 1] = name end \
+        table.sort(names) return {table.concat(names, ' '), type(string.dump), type(string.gfind)}";
+    let names = "ARGV KEYS _G _VERSION assert cjson error getmetatable ipairs math next pairs pcall rawequal rawget \
+        rawset redis select setmetatable string table tonumber tostring type unpack xpcall";
+    let expected = [names, "nil", "nil"].map(Resp::bulk).to_vec();
+    assert_eq!(sandbox::run(&mut trial(source, &[])), Ok(Resp::Array(expected)));
+    let compiled = mlua::Lua::new().load("return 1").into_function().expect("Lua").dump(true);
+    let checked = sandbox::check(&ScriptText::new(&compiled).expect("short"));
+    assert_fails(checked.map(|()| Resp::OK), "Error compiling", "compiled code");
+}
+
+#[test]
+fn a_script_leaves_nothing_to_the_next() {
+    let source = "local before = ('a'):upper() string.upper = string.lower return before";
+    for _ in 0..2 {
+        assert_eq!(sandbox::run(&mut trial(source, &[])), Ok(Resp::bulk("A")));
+    }
+}
+
+#[test]
+fn a_key_that_was_not_read_stops_a_script_even_within_pcall() {
+    let mut trial = trial("pcall(redis.pcall, 'get', 'k') redis.call('publish', 'c', 'm')", &[]);
+    assert!(sandbox::run(&mut trial).is_err());
+    assert_eq!((trial.lacking.len(), trial.messages.len()), (1, 0));
+}
+
+/// Tells what each function with patterns makes of a text.
+const ALL_SEARCHES: &str = "local text, pattern, told = ARGV[1], ARGV[2], {}
+    local function tell(...) for at = 1, select('#', ...) do told[#told + 1] = tostring((select(at, ...))) end end
+    for _, from in ipairs{1, 0, 3, -2, 99} do tell(text:find(pattern, from)) tell(text:match(pattern, from)) end
+    tell(text:find(pattern, 1, true))
+    for a, b in text:gmatch(pattern) do tell(a, b) end
+    tell(text:gsub(pattern, '<%1%%%0>')) tell(text:gsub(pattern, {a = 1, b = false}, 2))
+    tell(text:gsub(pattern, function(a, b) return b end))
+    return table.concat(told, '|')";
+
+fn pattern() -> impl Strategy<Value = String> {
+    let set =
+        select(&["a", "b", ".", "%d", "%A", "%s", "%.", "[ab]", "[^a]", "[]0-9-]", "[%p ]"][..]);
+    let run = (set, select(&["", "", "*", "+", "-", "?"][..]))
+        .prop_map(|(set, sign)| [set, sign].concat());
+    let item = prop_oneof![
+        4 => run.clone(),
+        2 => (run.clone(), run.clone()).prop_map(|(a, b)| format!("({a}{b})")),
+        1 => run.prop_map(|run| format!("(({run})b?)")),
+        2 => select(&["()", "%b()", "%baa", "%f[%a]", "%f[%z]", "^", "$"][..]).prop_map(str::to_owned),
+    ];
+    let first = select(&["", "", "^", "(a?.)%1"][..]);
+    (first, prop::collection::vec(item, 0..4))
+        .prop_map(|(first, items)| first.to_owned() + &items.concat())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 200, ..Default::default() })]
+
+    #[test]
+    fn patterns_find_what_those_of_lua_find(text in "[aab1 .()-]{0,9}", pattern in pattern()) {
+        let lua = mlua::Lua::new();
+        lua.globals().set("ARGV", [&*text, &*pattern]).expect("a global");
+        let expected: String = lua.load(ALL_SEARCHES).eval().expect("a sound pattern");
+        let found = sandbox::run(&mut trial(ALL_SEARCHES, &[&text, &pattern]));
+        prop_assert_eq!(found, Ok(Resp::bulk(expected)));
+    }
+}

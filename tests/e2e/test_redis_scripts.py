@@ -1,0 +1,136 @@
+"""Scripts in Lua: the same replies as from Redis, and one step at a time across nodes."""
+
+import contextlib
+import hashlib
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from harness import settings
+from harness.redis import RedisClient, redis_cluster, redis_server
+
+import redis
+
+# Each runs with the keys {t}a and {t}b and the arguments "10" and "x", behind those before it.
+SCRIPTS = r"""
+return {1, -2.9, 'a\0\255', true, false, {ok = 'fine'}, {err = 'NO way'}, {{}}, 2^53, nil, 'behind a hole'}
+return nil
+return {KEYS, ARGV, #KEYS, _VERSION}
+return {ok = 'two\r\nlines'}
+return {redis.status_reply('S'), redis.error_reply('word'), redis.error_reply('MY words'), redis.error_reply('-X y')}
+return redis.sha1hex(ARGV[2])
+return {redis.call('get', KEYS[1]) == false, redis.call('set', KEYS[1], 7).ok, redis.call('incrby', KEYS[1], ARGV[1])}
+return {redis.call('set', KEYS[1], 'no', 'NX'), redis.call('mget', KEYS[1], KEYS[2], 'not declared')}
+redis.call('set', KEYS[2], 1.5, 'PX', 1e8) return {redis.call('get', KEYS[2]), redis.call('ttl', KEYS[2]) > 99000}
+redis.call('append', KEYS[2], 2^40) return redis.call('getrange', KEYS[2], 0, -1)
+return {redis.call('ttl', KEYS[2]) > 99000, redis.call('persist', KEYS[2]), redis.call('pttl', KEYS[2])}
+redis.call('set', 'found:' .. redis.call('get', KEYS[1]), 'late') return redis.call('getdel', 'found:17')
+redis.call('mset', 'one slot', 1, 'another slot', 2) return redis.call('exists', 'one slot', 'another slot', 'none')
+redis.call('incr', KEYS[1]) redis.call('set', KEYS[2], 'x') return redis.call('incr', KEYS[2])
+return redis.call('get', KEYS[1])
+redis.call('del', KEYS[1]) redis.call('incr', KEYS[1]) return {redis.call('get', KEYS[1]), redis.call('ttl', KEYS[1])}
+return {redis.call('pexpire', KEYS[1], 0), redis.call('exists', KEYS[1]), redis.call('type', KEYS[1])}
+return redis.pcall('incr', KEYS[2])
+return {pcall(redis.call, 'incr', KEYS[2])}
+return {pcall(error, {err = 'MY own'})}
+return {xpcall(function() error('in', 0) end, function(text) return text .. '!' end)}
+return redis.call('no such command')
+return redis.call('get')
+return redis.call()
+return redis.call('get', {})
+return redis.call('subscribe', 'c')
+return redis.call('set', KEYS[1], 'v', 'EX', 0)
+return {redis.call('ping'), redis.call('echo', 'e'), #redis.call('time'), redis.call('publish', 'nobody', 'm')}
+redis.log(redis.LOG_DEBUG, 'x') return redis.replicate_commands()
+error('boom')
+error({err = 'MY own'})
+local a = nil return a.b
+return missing
+new = 1
+return os.time()
+return (
+return {cjson.encode({1, 2.5, 1e20, 'a/"\n\1\127\255', {}, {k = {true, cjson.null}}}), cjson.encode({[1] = 1, [3] = 3})}
+local t = cjson.decode('{"a": [1, 2.5, null, "\\u00e4\\ud83d\\ude00"], "b": {}}') return {t.a[1], t.a[3] == cjson.null, t.a[4]}
+return {(pcall(cjson.decode, '{')), (pcall(cjson.encode, {[100] = 1})), (pcall(cjson.encode, type))}
+local t = {3, 1, 2} table.sort(t) table.insert(t, 1, 0) table.insert(t, 9) return {table.remove(t, 2), t, unpack(t, 2)}
+return {('a:1'):match('(%a):(%d)'), string.format('%5.2f', math.sqrt(2)), ('ab'):rep(2), math.floor(7 / 2), 7 % 3}
+""".strip().splitlines()
+ONE = "return 1"
+HASH = hashlib.sha1(ONE.encode()).hexdigest()
+COMMANDS = [
+    *(["EVAL", script, 2, "{t}a", "{t}b", 10, "x"] for script in SCRIPTS),
+    ["EVAL", "local a = 1\n\nredis.call('incr', KEYS[1])", 1, "{t}b"],
+    *(["EVAL", ONE, count] for count in (-1, 1, "x")),
+    ["EVAL_RO", "return redis.call('get', KEYS[1])", 1, "{t}b"],
+    ["EVAL_RO", "return redis.call('del', KEYS[1])", 1, "{t}b"],
+    ["EVALSHA", HASH, 0],
+    ["SCRIPT", "LOAD", ONE],
+    ["SCRIPT", "LOAD", "return ("],
+    ["EVALSHA_RO", HASH.upper(), 0],
+    ["SCRIPT", "EXISTS", HASH, "short"],
+    ["SCRIPT", "FLUSH", "NOW"],
+    ["SCRIPT", "FLUSH", "ASYNC"],
+    ["EVALSHA", HASH, 0],
+    ["SCRIPT", "KILL"],
+    ["SELECT", 3],
+    ["EVAL", "return redis.call('incr', KEYS[1])", 1, "{t}b"],
+    ["MULTI"],
+    ["INCR", "{t}b"],
+    ["EVAL", "return redis.call('incr', KEYS[1])", 1, "{t}b"],
+    ["GET", "{t}b"],
+    ["EXEC"],
+]
+
+
+async def replies(port: int, protocol: int) -> list[bytes]:
+    """The bytes that each command gets."""
+    with contextlib.closing(await RedisClient.connect(port, protocol)) as client:
+        await client.pipeline([["DEL", "{t}a", "{t}b"], ["SCRIPT", "FLUSH"]])
+        client.send(COMMANDS)
+        return [frame.raw for frame in await client.frames(len(COMMANDS))]
+
+
+async def test_scripts_get_the_replies_of_redis() -> None:
+    async with redis_cluster(1) as c, redis_server() as judge:
+        for protocol in (2, 3):
+            both = zip(COMMANDS, await replies(c[0].redis_port, protocol), await replies(judge.port, protocol), strict=True)
+            assert [each for each in both if each[1] != each[2]] == []
+
+
+async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> None:
+    script = """
+        local n = (redis.call('get', KEYS[1]) or 0) + 1
+        redis.call('publish', 'counted', n)
+        redis.call('mset', KEYS[1], n, KEYS[2], -n)
+        return n"""
+    torn = "return (redis.call('get', KEYS[1]) or 0) + (redis.call('get', KEYS[2]) or 0)"
+    async with redis_cluster(3) as c:
+        clients = [redis.Redis(port=node.redis_port, host="127.0.0.1", socket_timeout=30, retry=None) for node in c]
+        listener = clients[0].pubsub()
+        listener.subscribe("counted")
+        assert listener.get_message(timeout=30)["type"] == "subscribe"
+
+        def count(worker: int) -> list[int]:
+            client = clients[worker % 3]
+            numbers = [client.eval(script, 2, "{hot}up", "{hot}down") for _ in range(10)]
+            assert client.eval(torn, 2, "{hot}up", "{hot}down") == 0
+            return numbers
+
+        with ThreadPoolExecutor(9) as pool:
+            assert sorted(n for numbers in pool.map(count, range(9)) for n in numbers) == list(range(1, 91))
+        assert sorted(int(listener.get_message(timeout=30)["data"]) for _ in range(90)) == list(range(1, 91))
+        with pytest.raises(redis.ResponseError, match="it has changed nothing"):
+            clients[1].eval("redis.call('del', KEYS[1]) redis.call('publish', 'counted', 0) while true do end", 1, "{hot}up")
+        clients[1].publish("counted", "end")
+        assert listener.get_message(timeout=30)["data"] == b"end"
+        assert clients[2].get("{hot}up") == b"90"
+
+
+async def test_a_script_has_the_rights_of_its_key() -> None:
+    key = '{name = "reader", rights = ["read"], secret = "reader-0123456789"}'
+    config = settings.config("[redis]\napi_keys = true").replace(f'"{settings.API_KEY}"', key)
+    async with redis_cluster(1, config=config) as c:
+        reader = redis.Redis("127.0.0.1", c[0].redis_port, password="reader-0123456789")
+        assert reader.eval("return redis.call('exists', 'k')", 0) == 0
+        for call in ("'set', 'k', 1", "'publish', 'c', 1"):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                reader.eval(f"return redis.call({call})", 0)
