@@ -22,6 +22,7 @@ mod flags;
 mod owner;
 mod papers;
 mod publish;
+mod redis_check;
 mod secret;
 mod serve;
 mod status;
@@ -78,6 +79,8 @@ enum CliCommand {
     Publish(publish::PublishFlags),
     /// Print what is published to a channel, until it is stopped
     Tail(tail::TailFlags),
+    /// Say whether nodes serve all commands that your present Redis gets; exit code 0 = they do
+    RedisCheck(redis_check::RedisCheckFlags),
     /// Run a cluster of some nodes on this machine, with a page to try it
     Demo(demo::DemoFlags),
     /// Print the completions for a shell
@@ -135,6 +138,7 @@ fn execute(cli: Cli, around: &Surroundings, out: &mut dyn Write) -> Exit {
         Some(CliCommand::Doctor(flags)) => doctor::doctor(&flags, around, out),
         Some(CliCommand::Publish(flags)) => publish::publish(&flags, around, out),
         Some(CliCommand::Tail(flags)) => tail::tail(&flags, around, out),
+        Some(CliCommand::RedisCheck(flags)) => redis_check::redis_check(&flags, around, out),
         Some(CliCommand::Demo(flags)) => demo::demo(&flags, out),
         Some(CliCommand::Completions(flags)) => papers::completions(&flags, out),
         Some(CliCommand::Man) => papers::man(out),

@@ -17,7 +17,11 @@ const EXIT_STATUS: [(&str, &str); 5] = [
     ("0", "Done. For a node: an orderly stop."),
     ("1", "Failed. The last line on standard error says why."),
     ("2", "The arguments or the configuration are wrong."),
-    ("3", "`config import` made a file, but something of consequence has no equal in it."),
+    (
+        "3",
+        "`config import` made a file, but something of consequence has no equal in it; \
+        or `redis-check` found commands that nodes lack.",
+    ),
     ("130", "A second signal ended a node before it had shut down cleanly."),
 ];
 

@@ -1,0 +1,43 @@
+"""`orbweb redis-check` before a real Redis."""
+
+import subprocess
+
+from harness.node import free_port, orbweb
+from harness.redis import redis_server
+
+import redis
+
+
+def check(url: str) -> subprocess.CompletedProcess:
+    return orbweb("redis-check", url, check=False)
+
+
+async def test_the_check_says_what_nodes_lack() -> None:
+    async with redis_server() as server:
+        address = f"127.0.0.1:{server.port}"
+        client = redis.Redis("127.0.0.1", server.port, client_name="shop")
+        client.config_set("requirepass", "top/secret")
+        url = f"redis://:top%2Fsecret@{address}/0"
+        for wrong, words in [
+            (url, "has counted no command of an application"),
+            (f"redis://{address}", "wants a password"),
+            (f"redis://default:wrong-secret@{address}", "WRONGPASS"),
+            (f"redis://:top/secret@{address}", "the URL must be"),
+            (f"redis://:secret@127.0.0.1:{free_port()}", "can't connect to 127.0.0.1"),
+        ]:
+            done = check(wrong)
+            assert done.returncode == 1 and words in done.stderr and "secret" not in done.stderr, done
+
+        client.set("k", 1)
+        client.eval("return redis.call('incr', 'k')", 0)
+        client.slowlog_get()
+        said = orbweb("redis-check", env={"REDIS_URL": url}).stdout
+        assert "clients  shop\nserved   eval incr set\n" in said and "Orbweb serves all" in said, said
+
+        client.eval("return redis.call('zadd', 'delayed', 1, 'job')", 0)
+        client.rpush("jobs", "job")
+        client.blpop("jobs")
+        done = check(url)
+        assert done.returncode == 3, done
+        for words in ["LACKING  lists: blpop (1), rpush (1)\n", "Sidekiq", "sorted sets: zadd (1)", "lacks 3 of"]:
+            assert words in done.stdout, done.stdout
