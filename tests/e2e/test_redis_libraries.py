@@ -1,0 +1,245 @@
+"""Libraries that use Redis between processes, unmodified, spread over three nodes. All share one cluster."""
+
+import asyncio
+import contextlib
+import pathlib
+import secrets
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import flask
+import flask_session
+import pytest
+import socketio
+from aiohttp import web
+from channels_redis.pubsub import RedisPubSubChannelLayer
+from django.core.cache.backends.redis import RedisCache
+from harness import Cluster, eventually
+from harness.js_client import MODULES
+from harness.node import free_port
+from harness.redis import redis_cluster
+
+import redis
+
+HOST = "127.0.0.1"
+NODE = ["node", str(MODULES / "redis_libraries.js")]
+PHP = ["php", str(pathlib.Path(__file__).parent / "php" / "redis_libraries.php")]
+PIPE = asyncio.subprocess.PIPE
+
+
+@pytest.fixture(scope="module")
+def nodes() -> Iterator[Cluster]:
+    with asyncio.Runner() as runner:
+        stack = contextlib.AsyncExitStack()
+        # SCAN and FLUSHDB ask every slot, and a build for tests is slow at that.
+        yield runner.run(stack.enter_async_context(redis_cluster(3, more="slots = 256")))
+        runner.run(stack.aclose())
+
+
+@pytest.fixture
+def ports(nodes: Cluster) -> list[int]:
+    return [node.redis_port for node in nodes]
+
+
+def url(port: int, database: int = 0) -> str:
+    return f"redis://{HOST}:{port}/{database}"
+
+
+def clients(ports: list[int], **options: object) -> list[redis.Redis]:
+    return [redis.Redis(HOST, port, socket_timeout=20, **options) for port in ports]
+
+
+@contextlib.asynccontextmanager
+async def started(*command: object) -> AsyncIterator[asyncio.subprocess.Process]:
+    process = await asyncio.create_subprocess_exec(*map(str, command), stdin=PIPE, stdout=PIPE)
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.wait()
+
+
+async def output(process: asyncio.subprocess.Process, line: bytes = b"") -> str:
+    said, _ = await process.communicate(line)
+    assert process.returncode == 0, said
+    return said.decode()
+
+
+async def run(*command: object) -> str:
+    async with started(*command) as process:
+        return await output(process)
+
+
+async def subscribed(port: int, channel: str, count: int) -> None:
+    """Waits for libraries that subscribe in the background."""
+    [client] = clients([port])
+    await eventually(lambda: client.pubsub_numsub(channel)[0][1] == count, 20, f"{count} in {channel}")
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "ioredis",
+        "node-redis",
+        "socket.io",
+        "socket.io sharded",
+        "graphql-redis-subscriptions",
+        "resumable-stream",
+        "connect-redis",
+        "hocuspocus",
+        "redlock",
+        "rate-limiter-flexible",
+    ],
+)
+async def test_node_js(ports: list[int], use: str) -> None:
+    await run(*NODE, use, *ports)
+
+
+async def test_php_sessions_with_locking_lose_no_visit(ports: list[int]) -> None:
+    counts = await asyncio.gather(*(run(*PHP, "sessions", port) for port in ports))
+    assert max(map(int, counts)) == 60
+
+
+async def test_the_calls_of_laravel(ports: list[int]) -> None:
+    await run(*PHP, "laravel", *ports)
+
+
+def test_the_calls_of_action_cable(ports: list[int]) -> None:
+    listener = redis.Connection(HOST, ports[0], protocol=3, client_name="ActionCable-PID-7", socket_timeout=20)
+
+    def pushed() -> list:
+        return listener.read_response(push_request=True)
+
+    for count, channel in enumerate([b"_action_cable_internal", b"chat_1"], 1):
+        listener.send_command("subscribe", channel)
+        assert pushed() == [b"subscribe", channel, count]
+    clients(ports)[1].publish("chat_1", '{"text":"hi"}')
+    assert pushed() == [b"message", b"chat_1", b'{"text":"hi"}']
+    listener.send_command("unsubscribe")
+    # Its loop ends at the count 0.
+    assert [pushed()[::2] for _ in range(2)] == [[b"unsubscribe", 1], [b"unsubscribe", 0]]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_lock_of_redis_py_has_one_holder(ports: list[int], protocol: int) -> None:
+    spread, count = clients(ports, protocol=protocol), f"py:count:{protocol}"
+
+    def work(worker: int) -> None:
+        client = spread[worker % 3]
+        for _ in range(5):
+            with client.lock("py:lock", timeout=60, sleep=0.005) as lock:
+                before = int(client.get(count) or 0)
+                assert lock.extend(60)
+                client.set(count, before + 1)
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(work, range(6)))
+    assert spread[0].get(count) == b"30"
+    lost = spread[0].lock("py:lock", timeout=60)
+    assert lost.acquire(blocking=False)
+    spread[1].set("py:lock", "another holder")
+    with pytest.raises(redis.exceptions.LockNotOwnedError):
+        lost.release()
+    assert spread[2].getdel("py:lock") == b"another holder"
+
+
+async def test_python_socketio(ports: list[int]) -> None:
+    server = socketio.AsyncServer(client_manager=socketio.AsyncRedisManager(url(ports[0])))
+    app, port, heard = web.Application(), free_port(), asyncio.Queue()
+    server.attach(app)
+    runner = web.AppRunner(app, shutdown_timeout=0.1)
+    await runner.setup()
+    await web.TCPSite(runner, HOST, port).start()
+    client = socketio.AsyncClient()
+    client.on("n", heard.put_nowait)
+    await client.connect(f"http://{HOST}:{port}", transports=["websocket"], wait_timeout=20)
+    await subscribed(ports[1], "socketio", 1)
+    emitter = socketio.RedisManager(url(ports[1]), write_only=True)
+    for n in range(20):
+        emitter.emit("n", n, room=client.get_sid())
+    assert [await heard.get() for _ in range(20)] == list(range(20))
+    await client.disconnect()
+    await runner.cleanup()
+
+
+def test_flask_session(ports: list[int]) -> None:
+    def visit() -> str:
+        flask.session["visits"] = flask.session.get("visits", 0) + 1
+        return str(flask.session["visits"])
+
+    sites = [flask.Flask(__name__) for _ in ports]
+    for site, client in zip(sites, clients(ports), strict=True):
+        site.config.update(SESSION_TYPE="redis", SESSION_REDIS=client)
+        flask_session.Session(site)
+        site.add_url_rule("/", view_func=visit)
+    cookie = ""
+    for n in range(6):
+        answer = sites[n % 3].test_client(use_cookies=False).get("/", headers={"Cookie": cookie})
+        cookie = answer.headers["Set-Cookie"].split(";")[0]
+        assert answer.text == str(n + 1)
+
+
+def test_the_cache_of_django(ports: list[int]) -> None:
+    a, b, c = (RedisCache(url(port, 2), {"OPTIONS": {"socket_timeout": 20}}) for port in ports)
+    page = secrets.token_bytes(300_000)
+    a.set_many({"page": page, "n": 1, "list": [1, 2]}, timeout=600)
+    assert b.get_many(["page", "list", "none"]) == {"page": page, "list": [1, 2]}
+    assert [c.add("n", 7), c.add("new", 7), b.incr("n", 4), a.decr("n")] == [False, True, 5, 4]
+    assert [b.touch("n", None), b.touch("none"), c.delete("list"), a.has_key("list")] == [True, False, True, False]
+    c.clear()
+    assert a.get_many(["page", "n", "new"]) == {}
+
+
+async def test_the_pub_sub_layer_of_django_channels(ports: list[int]) -> None:
+    layers = [RedisPubSubChannelLayer(hosts=[url(port)]) for port in ports]
+    names = [await layer.new_channel() for layer in layers]
+    for layer, name in zip(layers, names, strict=True):
+        await layer.group_add("room", name)
+    await subscribed(ports[0], "asgi__group__room", 3)
+    await layers[0].group_send("room", {"type": "all"})
+    await layers[0].send(names[2], {"type": "one", "bytes": b"\0\xff"})
+    for layer, name in zip(layers, names, strict=True):
+        assert await layer.receive(name) == {"type": "all"}
+    assert await layers[2].receive(names[2]) == {"type": "one", "bytes": b"\0\xff"}
+    for layer in layers:
+        await layer.flush()
+
+
+async def test_libraries_find_another_node_and_all_values_after_a_kill(nodes: Cluster, ports: list[int]) -> None:
+    """Comes last: the cluster lacks a node afterwards."""
+    sentinel = redis.Sentinel([(HOST, port) for port in ports], socket_timeout=20, sentinel_kwargs={"retry": None})
+    found = sentinel.master_for("mymaster")
+    assert sentinel.discover_master("mymaster") == (HOST, ports[0])
+    lock = found.lock("kill:lock", timeout=600)
+    assert lock.acquire(blocking=False)
+    found.mset({f"kill:{n}": n for n in range(50)})
+    # Counters of which the dying node owns some, counted through the others: by command and by script.
+    counters, stop = [f"kill:count:{n}" for n in range(12)], False
+    others = clients(ports[1:], retry=None)
+    script = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
+
+    def count(worker: int) -> list[tuple[str, int]]:
+        client, got, last = others[worker % 2], [], False
+        while not last:
+            last = stop
+            got += [(key, client.incr(key) if worker < 4 else client.eval(script, 1, key)) for key in counters]
+        return got
+
+    with ThreadPoolExecutor(8) as pool:
+        workers = [pool.submit(count, worker) for worker in range(8)]
+        try:
+            async with started(*NODE, "ioredis by sentinel", *ports) as ioredis:
+                assert await ioredis.stdout.readline() == b"ready\n"
+                nodes[0].kill()
+                await output(ioredis, b"\n")
+        finally:
+            stop = True
+    got = [pair for worker in workers for pair in worker.result()]
+    for key in counters:
+        numbers = sorted(number for counter, number in got if counter == key)
+        assert numbers == list(range(1, int(others[0].get(key)) + 1)), key
+    assert found.mget([f"kill:{n}" for n in range(50)]) == [b"%d" % n for n in range(50)]
+    assert not others[1].lock("kill:lock").acquire(blocking=False)
+    lock.release()
+    assert others[1].lock("kill:lock").acquire(blocking=False)
