@@ -284,6 +284,6 @@ fn translations_have_what_the_english_pages_have() {
         }
         compared += 1;
     }
-    assert!(compared > 1, "only {compared} translations");
+    assert!(compared > 2, "only {compared} translations");
     assert!(wrong.is_empty(), "translations and English pages differ:\n{}", wrong.join("\n"));
 }
