@@ -50,6 +50,8 @@ pub(crate) struct Claim {
     /// The slots that every node is asked to promise, with their terms.
     prepare: Vec<RangeTerm>,
     asked: BTreeMap<Incarnation, AskedNode>,
+    /// Members that this node saw vanish, and so didn't ask, although answers name them as living.
+    passed_over: BTreeSet<Incarnation>,
     begun: Millis,
     /// How many requests this node had received when the claim began. The answers of gateways are newer than these.
     received: u64,
@@ -122,6 +124,7 @@ impl Claims {
     fn ask(&mut self, number: u64, node: Incarnation, now: Millis, out: &mut Out) {
         let Some(claim) = self.open.get_mut(&number) else { return };
         claim.asked.insert(node, AskedNode::new(now));
+        claim.passed_over.remove(&node);
         let (attempt, slots) = (0, claim.prepare.clone());
         out.send(node, Lane::Control, PeerFrame::Prepare { claim: number, attempt, slots });
     }
@@ -141,9 +144,12 @@ impl Claims {
         departures: &Departures,
         (now, out): (Millis, &mut Out),
     ) {
-        let Some(claim) = self.open.get(&number) else { return };
+        let Some(claim) = self.open.get_mut(&number) else { return };
         if claim.won.is_some() {
             return;
+        }
+        if !without(Rule::NamedMayHold) {
+            claim.passed_over.extend(live.iter().filter(|node| departures.has_member(**node)));
         }
         let unknown: Vec<Incarnation> = live
             .iter()
@@ -236,7 +242,9 @@ impl Ownership {
         }
         let (prepare, asked) = (ranges_by_term(claimed), BTreeMap::new());
         let received = self.node.parked.received();
-        let claim = Claim { slots: due, prepare, asked, begun: now, received, won: None };
+        let passed_over = BTreeSet::new();
+        let claim =
+            Claim { slots: due, prepare, asked, passed_over, begun: now, received, won: None };
         self.claims.open.insert(number, claim);
         for node in self.node.outlook.live.iter().copied() {
             self.claims.ask(number, node, now, out);
@@ -338,7 +346,8 @@ impl Ownership {
             Some(_) if complete => {
                 // None of the nodes that were asked holds anything that isn't known here.
                 let copies = self.node.outlook.copies_wanted();
-                self.end_claim(number, Some(self.node.departures.missing(copies, now)));
+                let missing = self.node.departures.missing(copies, &claim.passed_over, now);
+                self.end_claim(number, Some(missing));
             }
             Some(won) if now.since(won) > INCOMPLETE_MS => self.end_claim(number, None),
             _ => {}

@@ -89,6 +89,11 @@ impl Departures {
         self.seen.contains_key(&node)
     }
 
+    /// The same for a node that was in the view until it went.
+    pub(crate) fn has_member(&self, node: Incarnation) -> bool {
+        self.seen.get(&node).is_some_and(|departed| departed.member)
+    }
+
     /// Returns those of the gateways that are dead, if it is time for a look.
     pub(crate) fn sweep(
         &mut self,
@@ -176,20 +181,28 @@ impl Departures {
     }
 
     /// Until when a slot that is won now may lack something. If as many members vanished as there are copies,
-    /// it may lack what was acknowledged.
-    pub(crate) fn missing(&self, copies: usize, now: Millis) -> Missing {
+    /// it may lack what was acknowledged. Members that the claim has `passed_over` count as if they had vanished now:
+    /// others see them, so it may be this node that was away, while they went on.
+    pub(crate) fn missing(
+        &self,
+        copies: usize,
+        passed_over: &BTreeSet<Incarnation>,
+        now: Millis,
+    ) -> Missing {
         // As this node saw it or others did, whichever was later.
         let mut members = self.heard.clone();
         for (node, departed) in self.seen.iter().filter(|(_, departed)| departed.member) {
             let at = members.entry(*node).or_insert(departed.at);
             *at = departed.at.max(*at);
         }
+        let all = self.seen.values().map(|departed| &departed.at).chain(members.values());
+        let last = all.max().copied();
+        members.extend(passed_over.iter().map(|node| (*node, now)));
         let mut at: Vec<Millis> = members.into_values().collect();
         at.sort_unstable_by(|one, other| other.cmp(one));
         let until = |at: Option<Millis>| at.map(|at| at + INCOMPLETE_MS).unwrap_or_default();
         let lacking_until = until(at.get(self.fewest(copies, now) - 1).copied());
-        let all = self.seen.values().map(|departed| departed.at).chain(at);
-        Missing { incomplete_until: until(all.max()), lacking_until }
+        Missing { incomplete_until: until(last).max(lacking_until), lacking_until }
     }
 }
 
@@ -212,9 +225,12 @@ mod tests {
             departures.note_copies((before, after), grown);
         }
         departures.note(Incarnation(1), &outlook, over);
-        let lacking_until = |now| departures.missing(3, now).lacking_until;
+        let lacking_until = |now| departures.missing(3, &BTreeSet::new(), now).lacking_until;
         assert_eq!(lacking_until(grown), over + INCOMPLETE_MS, "one copy was enough a moment ago");
         assert_eq!(lacking_until(over), Millis(0));
-        assert_eq!(departures.missing(1, over).lacking_until, over + INCOMPLETE_MS);
+        assert_eq!(
+            departures.missing(1, &BTreeSet::new(), over).lacking_until,
+            over + INCOMPLETE_MS
+        );
     }
 }

@@ -27,10 +27,11 @@ impl Ownership {
         let unheard = claim.asked.iter().filter(|(_, asked)| !asked.promised);
         let unheard: Vec<Incarnation> = unheard.map(|(node, _)| *node).collect();
         let outdated = Outdated::by(claim);
+        let copies = outlook.copies_wanted();
+        let mut missing = self.node.departures.missing(copies, &claim.passed_over, now);
         if complete {
             self.claims.open.remove(&number);
         }
-        let mut missing = self.node.departures.missing(outlook.copies_wanted(), now);
         let Missing { incomplete_until, lacking_until } = &mut missing;
         (*incomplete_until, *lacking_until) =
             (until.max(*incomplete_until), until.max(*lacking_until));
