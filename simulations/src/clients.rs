@@ -8,9 +8,11 @@ use orbweb::protocol::user::UserChange;
 
 use crate::checkers::attendance::Person;
 use crate::checkers::events::Ids;
+use crate::checkers::jobs::QueuedJobs;
 use crate::checkers::removed::Removals;
 use crate::checkers::reported::Reported;
 use crate::checkers::users::Writes;
+use crate::checkers::values::{Counter, LastingValues, SharedLock};
 
 /// The configuration of most channels of a run: their histories outlast it.
 pub(crate) const STREAM: ChannelOptions = ChannelOptions {
@@ -53,6 +55,33 @@ pub(crate) enum Asked {
     /// A question for a channel's history. The answer must contain the first `acknowledged` of its acknowledged
     /// publications.
     Read { channel: Channel, acknowledged: usize, at: u64 },
+    /// Something about values.
+    Shared(Sharing),
+}
+
+/// A request about values. `least` is the highest number that its counter was known to have when it began.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Sharing {
+    /// Add 1 to a counter.
+    Add { counter: usize, least: i64 },
+    /// Read a counter, and perhaps add 1 by a `Swap` then.
+    Count { counter: usize, least: i64, then_adds: bool },
+    /// Set a counter to a number, if it still is as it was read.
+    Swap { counter: usize, least: i64, to: i64 },
+    /// Take a lock, which then doesn't end before `until`.
+    Acquire { lock: usize, token: u64, until: u64 },
+    /// Set a key that lasts.
+    Set { number: u64 },
+    /// Read such a key, which was acknowledged.
+    Get { number: u64 },
+    /// Add a job to a queue.
+    Enqueue { job: u64 },
+    /// Wait until a queue has a job.
+    Reserve { queue: usize },
+    /// Take it.
+    Take { queue: usize, asked: u64 },
+    /// Release a lock, or confirm a job.
+    Unchecked,
 }
 
 /// A subscriber on one node that keeps its position as SDKs do.
@@ -130,6 +159,10 @@ pub(crate) struct Clients {
     pub(crate) people: Vec<Person>,
     /// Changes of users' records.
     pub(crate) writes: Writes,
+    pub(crate) counters: BTreeMap<usize, Counter>,
+    pub(crate) locks: BTreeMap<usize, SharedLock>,
+    pub(crate) lasting: LastingValues,
+    pub(crate) jobs: QueuedJobs,
     /// Histories that are removed.
     pub(crate) removals: Removals,
     /// The events that the operator's backend was told.
@@ -183,6 +216,8 @@ impl Clients {
         self.subscribers.values_mut().for_each(|it| it.unwritten |= it.since >= at);
         self.writes.forget_since(at);
         self.removals.forget_since(at);
+        self.lasting.acknowledged.retain(|_, acknowledged| *acknowledged < at);
+        self.jobs.acknowledged.retain(|_, acknowledged| *acknowledged < at);
     }
 
     /// Ends all connections of a node that is gone. Its subscribers must look for another node, and the

@@ -16,6 +16,8 @@ const NODES: Range<u64> = 3..101;
 const GROWTH: Range<u64> = 3..1_001;
 /// How much longer runs are in which all nodes lose their power.
 const BLACKOUTS_MS: u64 = 15_000;
+/// How much longer runs are in which nodes are cut off alone.
+const ISOLATION_MS: u64 = 8_000;
 /// Clients of whole nodes.
 const CLIENTS: Range<u64> = 1..201;
 
@@ -145,10 +147,17 @@ pub(crate) struct Swarm {
     pub(crate) deaf_for_ever: u8,
     /// Whether nodes acknowledge only what is on disks, as with `data_sync = "0s"`.
     pub(crate) waits_for_disks: bool,
+    /// Milliseconds between two requests about values, which then take the place of publications; 0 = none.
+    pub(crate) share_every_ms: u64,
+    /// Milliseconds between two times that nodes are cut off alone; 0 = never.
+    pub(crate) isolate_every_ms: u64,
 }
 
 impl Swarm {
     pub(crate) fn draw(scenario: Scenario, seed: u64) -> Self {
+        if scenario == Scenario::Values {
+            return Self::draw_for_values(seed);
+        }
         let mut random = StdRng::seed_from_u64(seed ^ 0x5eed);
         let mut maybe = |chance: f64, range: Range<u64>| {
             let drawn = random.random_range(range);
@@ -200,6 +209,8 @@ impl Swarm {
             // Drawn last, so that all else is as it would be without this.
             copies_vary: maybe(0.4, 1..2) > 0,
             waits_for_disks: maybe(of(&[Scenario::Blackouts], 0.5), 1..2) > 0,
+            share_every_ms: 0,
+            isolate_every_ms: 0,
         };
         // In `crashes` all positions must be recovered. So a client that looks for a node mustn't miss more
         // of a channel than one answer carries.
@@ -212,6 +223,31 @@ impl Swarm {
             return Self { publish_every_ms, faulty_ms, people: 0, ..drawn };
         }
         Self { publish_every_ms, ..drawn }
+    }
+
+    /// The faults of another scenario, whose promises then hold, with values instead of channels.
+    fn draw_for_values(seed: u64) -> Self {
+        let like = match seed % 8 {
+            0 => Scenario::Blackouts,
+            1 => Scenario::Storms,
+            2 => Scenario::Chaos,
+            _ => Scenario::Crashes,
+        };
+        let (drawn, mut random) = (Self::draw(like, seed), StdRng::seed_from_u64(seed ^ 0xfa1));
+        let isolates = like == Scenario::Crashes && seed % 8 > 3;
+        Self {
+            share_every_ms: random.random_range(4..20),
+            isolate_every_ms: if isolates { random.random_range(300..1_500) } else { 0 },
+            faulty_ms: drawn.faulty_ms + if isolates { ISOLATION_MS } else { 0 },
+            slots: drawn.slots.min(16),
+            people: 0,
+            channels: 0,
+            brief: 0,
+            fleeting: 0,
+            read_every_ms: 0,
+            roam_every_ms: 0,
+            ..drawn
+        }
     }
 
     /// The numbers of copies that nodes may be set to.

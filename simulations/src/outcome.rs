@@ -5,7 +5,7 @@ use std::fmt;
 use orbweb::ownership::owner::Counts;
 
 /// Rare things that must happen in a set of runs; otherwise it has shown nothing about them.
-const MARKS: [&str; 37] = [
+const MARKS: [&str; 42] = [
     "acknowledged when on disks",
     "attributes read",
     "claim incomplete",
@@ -13,18 +13,23 @@ const MARKS: [&str; 37] = [
     "claim won",
     "closed for a dead node",
     "committed late by a spare",
+    "counted",
     "crash",
     "crash amid a claim",
     "crash amid a copy",
     "crash before replicate",
     "crash with two keepers",
     "cut",
+    "cut off alone",
     "deaf for ever",
     "duplicate suppressed",
     "fenced with changes pending",
+    "guard outdated",
     "history removed",
+    "job given out",
     "join",
     "leave",
+    "lock acquired",
     "mute for ever",
     "one-way cut",
     "parked, then served",
@@ -46,7 +51,7 @@ const MARKS: [&str; 37] = [
 ];
 
 /// The classes of faults that a run causes.
-const FAULTS: [&str; 14] = [
+const FAULTS: [&str; 15] = [
     "crash",
     "restart",
     "pause",
@@ -54,6 +59,7 @@ const FAULTS: [&str; 14] = [
     "join",
     "leave",
     "cut",
+    "cut off alone",
     "one-way cut",
     "mute for ever",
     "deaf for ever",

@@ -20,6 +20,9 @@ pub(crate) enum Scenario {
     /// All nodes lose their power at once, again and again, and come back with their disks. What was acknowledged before
     /// the last sync may not be lost, though one disk is.
     Blackouts,
+    /// Processes count, take locks and work on queues, under the faults of `crashes`, `storms`, `chaos` or `blackouts`.
+    /// With `crashes`, nodes are also cut off alone, and values must behave as if there were one copy.
+    Values,
     /// Nodes that serve applications of GatewayWorker die, pause, restart and leave. Workers must hear once of each
     /// client of a dead node that it is gone.
     Closings,
@@ -102,12 +105,13 @@ pub(crate) enum Scenario {
 
 impl Scenario {
     /// The scenarios of the cores.
-    pub(crate) const CORES: [Self; 7] = [
+    pub(crate) const CORES: [Self; 8] = [
         Self::Moves,
         Self::Crashes,
         Self::Storms,
         Self::Chaos,
         Self::Blackouts,
+        Self::Values,
         Self::Closings,
         Self::Bus,
     ];

@@ -6,7 +6,8 @@
 //! and what they do. [`growth`]: what a cluster costs. [`faults`]: what goes wrong. [`crashes`]: when nodes
 //! die. [`blackouts`]: when all lose their power. [`disks`]: what is written to their disks. [`traffic`]: what clients
 //! do. [`told`]: what clients are told. [`people`]: users who come and go. [`backend`]: who is told of them.
-//! [`removals`]: histories that are removed. [`timeline`]: the log of a run.
+//! [`removals`]: histories that are removed. [`sharing`]: processes that share values. [`isolation`]: nodes that are cut
+//! off alone. [`timeline`]: the log of a run.
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
@@ -41,10 +42,12 @@ mod crashes;
 mod disks;
 mod faults;
 pub(crate) mod growth;
+mod isolation;
 mod memory;
 mod nodes;
 mod people;
 mod removals;
+mod sharing;
 pub(crate) mod timeline;
 mod told;
 mod traffic;
@@ -90,6 +93,14 @@ enum Due {
     },
     ChangeUser,
     RemoveSome,
+    Share,
+    /// A process of this node wants a lock.
+    Acquire(Incarnation, usize),
+    /// The holder of a lock, by its token, releases it.
+    Release(usize, u64),
+    StartWorkers,
+    Isolate,
+    Rejoin(Incarnation),
     Person(usize),
     Read,
     Crash,
@@ -149,6 +160,8 @@ pub(crate) struct World {
     dead: Vec<(u64, Incarnation, Core)>,
     /// Nodes that are mute or deaf for ever.
     outcasts: BTreeSet<Incarnation>,
+    /// Nodes that are cut off from all others, and run.
+    alone: BTreeSet<Incarnation>,
     /// How many nodes have died since all copies were there.
     missing: u8,
     /// The work amid which a second node may die while a copy is missing.
@@ -191,6 +204,7 @@ impl World {
             answerer: None,
             dead: Vec::new(),
             outcasts: BTreeSet::new(),
+            alone: BTreeSet::new(),
             missing: 0,
             worst: None,
             doubted: None,
@@ -216,9 +230,11 @@ impl World {
             }
         }
         self.meet_people();
-        self.plan(Due::Publish, 400);
-        self.plan(Due::ChangeUser, 400);
-        self.plan(Due::RemoveSome, 400);
+        let traffic = match self.swarm.share_every_ms {
+            0 => vec![Due::Publish, Due::ChangeUser, Due::RemoveSome],
+            _ => vec![Due::Share, Due::StartWorkers],
+        };
+        traffic.into_iter().for_each(|due| self.plan(due, 400));
         self.plan(Due::LookAtHoldings, LOOK_MS);
         self.plan_fault(self.swarm.read_every_ms, Due::Read);
         self.plan_fault(self.swarm.crash_every_ms, Due::Crash);
@@ -227,6 +243,7 @@ impl World {
         self.plan_fault(self.swarm.roam_every_ms, Due::Roam);
         self.plan_fault(self.swarm.cut_every_ms, Due::Cut);
         self.plan_fault(self.swarm.pause_every_ms, Due::Pause);
+        self.plan_fault(self.swarm.isolate_every_ms, Due::Isolate);
         if self.has_disks() {
             self.plan(Due::Blackout, 2_000);
         }
@@ -254,9 +271,10 @@ impl World {
     }
 
     /// When the last fault has ended: nodes that died are back, and leaving nodes are gone. Others may wait
-    /// for such a node for as long as any node counts on it.
+    /// for such a node for as long as any node counts on it. Workers of queues go on for longer.
     fn calm_at(&self) -> u64 {
-        self.swarm.faulty_ms.max(self.last_change)
+        let working_on = if self.swarm.share_every_ms > 0 { sharing::WORKING_ON_MS } else { 0 };
+        self.last_change.max(self.swarm.faulty_ms + working_on)
     }
 
     /// When the run ends.
@@ -333,6 +351,8 @@ impl World {
             Due::Stored(node, batch) => self.stored(node, batch),
             Due::PowerOn(number) => self.power_on(number),
             Due::Recover(number) => self.recover(number),
+            Due::StartWorkers => self.start_workers(),
+            Due::Rejoin(node) => self.rejoin(node),
             // Links refuse a second node of the same name, but they aren't simulated here.
             Due::Restart(number) if self.nodes.values().any(|node| node.number == number) => Ok(()),
             Due::Restart(number) => {
@@ -350,6 +370,13 @@ impl World {
                 self.change_user()
             }
             Due::RemoveSome => self.remove_some(),
+            Due::Share => self.share(),
+            Due::Acquire(node, lock) => self.acquire_again(node, lock),
+            Due::Release(lock, token) => self.release(lock, token),
+            Due::Isolate => {
+                self.isolate_some();
+                Ok(())
+            }
             Due::Read => {
                 self.plan_fault(self.swarm.read_every_ms, Due::Read);
                 self.read()
@@ -443,6 +470,7 @@ impl World {
 
     fn check_end(&mut self) -> anyhow::Result<()> {
         self.check_converged()?;
+        self.check_shared()?;
         if let Some(((node, _), asked)) = self.clients.waiting.first_key_value() {
             anyhow::bail!("I1: {node} never answered {asked:?}");
         }

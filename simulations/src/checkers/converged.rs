@@ -1,9 +1,12 @@
 //! I8: some time after the faults, every slot has one owner, the one that the placement names. Its followers
 //! hold exactly what it holds, but may not know yet that the last of it is committed. Nothing waits.
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, ensure};
 use orbweb::delivery::core::Core;
 use orbweb::ownership::placement::Placement;
 use orbweb::protocol::ids::{Incarnation, Slot};
+use orbweb::protocol::time::Millis;
 
 pub(crate) fn check(
     nodes: &[(Incarnation, &Core)],
@@ -76,6 +79,11 @@ fn check_copies(
                 let changes: Vec<_> = record.changes().collect();
                 format!("{user}: {changes:?}")
             }));
+            let values = holding.into_iter().flat_map(|holding| holding.values.copies(Millis(0)));
+            // Each node notices at its own time that a value has ended.
+            let values: BTreeSet<String> =
+                values.map(|it| format!("{:?}: {:?}", it.key, it.stamp)).collect();
+            all.extend(values);
             let loose = holding.map_or(0, |holding| holding.loose());
             all.push(format!("{loose} without a place"));
             (*node, all)

@@ -7,6 +7,7 @@ use orbweb::delivery::core::Core;
 use orbweb::ownership::holding::Holding;
 use orbweb::ownership::replay::OnDisk;
 use orbweb::protocol::ids::Slot;
+use orbweb::protocol::time::Millis;
 
 use super::kept::payload;
 use crate::clients::{Clients, FLEETING};
@@ -24,7 +25,8 @@ fn lasting(holding: &Holding) -> BTreeSet<String> {
         let changes: Vec<_> = record.changes().collect();
         format!("{user}: {changes:?}")
     });
-    lasting.chain(records).collect()
+    let values = holding.values.copies(Millis(0)).map(|it| format!("{:?}: {:?}", it.key, it.stamp));
+    lasting.chain(records).chain(values).collect()
 }
 
 /// Compares a disk, right after a sync, with what its node holds.

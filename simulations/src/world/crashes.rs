@@ -171,12 +171,13 @@ impl World {
         };
         // Two nodes that are out of order at once may be the only holders of something.
         let strict = self.swarm.scenario == Scenario::Crashes;
-        self.nodes.values().all(|node| {
-            let status = node.core.status();
-            let idle = status.slots_claiming == 0 && status.parked == 0;
-            let whole = idle && status.copies.is_whole() && node.state == State::Up;
-            // A paused node shows only its last status.
-            whole && if node.paused.is_some() { !strict } else { known(node) }
-        })
+        self.alone.is_empty()
+            && self.nodes.values().all(|node| {
+                let status = node.core.status();
+                let idle = status.slots_claiming == 0 && status.parked == 0;
+                let whole = idle && status.copies.is_whole() && node.state == State::Up;
+                // A paused node shows only its last status.
+                whole && if node.paused.is_some() { !strict } else { known(node) }
+            })
     }
 }

@@ -170,10 +170,14 @@ impl World {
         Ok(())
     }
 
-    /// A node takes another for dead, if that one is still paused or if one of both is mute or deaf.
+    /// A node takes another for dead, if that one is still paused or if one of both is mute, deaf or cut off.
     pub(super) fn unsee(&mut self, by: Incarnation, whom: Incarnation) -> anyhow::Result<()> {
         let paused = self.nodes.get(&whom).is_some_and(|node| node.paused.is_some());
-        if !paused && ![by, whom].iter().any(|node| self.outcasts.contains(node)) {
+        if !paused
+            && ![by, whom]
+                .iter()
+                .any(|node| self.outcasts.contains(node) || self.alone.contains(node))
+        {
             return Ok(());
         }
         let gone = self.nodes.get_mut(&by).and_then(|node| node.seen.remove(&whom));

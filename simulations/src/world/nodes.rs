@@ -148,7 +148,11 @@ impl World {
         let alive = self.nodes.get(&seen.id.incarnation).map(|n| n.state);
         let whom = seen.id.incarnation;
         let outcast = |node| self.outcasts.contains(&node);
-        if by != whom && (self.network.is_deaf(by) || outcast(whom) && seen.state != State::Dead) {
+        let is_apart =
+            seen.state != State::Dead && [by, whom].iter().any(|it| self.alone.contains(it));
+        if by != whom
+            && (is_apart || self.network.is_deaf(by) || outcast(whom) && seen.state != State::Dead)
+        {
             return Ok(());
         }
         let Some(node) = self.nodes.get_mut(&by) else { return Ok(()) };

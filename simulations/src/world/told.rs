@@ -103,6 +103,7 @@ impl World {
         reply: Reply,
     ) -> anyhow::Result<()> {
         match (self.clients.waiting.remove(&(node, to)), reply) {
+            (Some(Asked::Shared(asked)), reply) => self.shared(node, asked, reply)?,
             (
                 Some(Asked::Publish { channel, payload, keyed }),
                 Reply::Published { position, copies },

@@ -112,6 +112,7 @@ async fn run((scenario, plan): (Scenario, &Plan), cluster: &mut Cluster) -> anyh
         | Scenario::Storms
         | Scenario::Chaos
         | Scenario::Blackouts
+        | Scenario::Values
         | Scenario::Closings
         | Scenario::Bus => anyhow::bail!("{scenario} is no scenario of whole nodes"),
     }
