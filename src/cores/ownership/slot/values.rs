@@ -18,6 +18,7 @@ use crate::ownership::data::values::{REPLY_MS, ValueTable};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::OperationId;
 use crate::protocol::peer::{Change, ForgottenKey, Outcome, ReplyCopy, ValueCopy, ValuesCopy};
+use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 use crate::protocol::value::{TRANSACTION_BYTES_MAX, ValueOperation, ValueRequest};
 pub(crate) use reads::{HeldAnswer, WaitingValues};
@@ -45,6 +46,11 @@ impl OwnedValues<'_, '_> {
         self.0.holding().map_or(ValueTable::NOTHING, |holding| &holding.values)
     }
 
+    /// Whether missing nodes may hold later values. The owner then vouches for nothing, not even for a reply that it has.
+    fn may_lack_some(&self, now: Millis) -> bool {
+        self.0.notes.may_lack_data(now) && !without(Rule::NoValuesWhileLacking)
+    }
+
     /// Whether an operation may have run, and it isn't known whether it counts.
     pub(super) fn is_doubtful(&self, JudgedOperation { id, known, .. }: JudgedOperation) -> bool {
         let replies = self.table().replies();
@@ -58,6 +64,9 @@ impl OwnedValues<'_, '_> {
         ValueOperation { request, moved }: ValueOperation,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
+        if self.may_lack_some(cx.now) {
+            return Some(Outcome::Failed(ErrorCode::Internal));
+        }
         let first = self.table().replies().of(id).filter(|_| !without(Rule::FirstReply)).cloned();
         if first.is_some() {
             cx.node.counts.repeated += 1;
@@ -96,8 +105,6 @@ impl OwnedValues<'_, '_> {
         let notes = &self.0.notes;
         if cx.node.outlook.has_older_nodes {
             Some(ErrorCode::NotAvailable)
-        } else if notes.may_lack_data(cx.now) && !without(Rule::NoValuesWhileLacking) {
-            Some(ErrorCode::Internal)
         } else if request.adds() {
             notes.refuses_more(self.0.id, true, cx.node)
         } else {
@@ -129,7 +136,7 @@ impl OwnedValues<'_, '_> {
             add(value.bytes(), &mut |change| change.values.push(value.clone()));
         }
         let replies = table.replies().copies(cx.now).filter(|it| it.reply.is_some());
-        for reply in replies.filter(|_| table.epoch() < epoch) {
+        for reply in replies.filter(|_| table.epoch() < epoch && !self.may_lack_some(cx.now)) {
             add(reply.bytes(), &mut |change| change.replies.push(reply.clone()));
         }
         changes.into_iter().for_each(|change| self.log(change, 0, cx));

@@ -68,9 +68,7 @@ impl OwnedValues<'_, '_> {
         let table = self.table();
         let (answer, is_committed) = match query {
             ValueQuery::Reserve(queue) => return self.reserve(queue, to, number, cx),
-            _ if self.0.notes.may_lack_data(cx.now) && !without(Rule::NoValuesWhileLacking) => {
-                (Answer::Failed(ErrorCode::Internal), true)
-            }
+            _ if self.may_lack_some(cx.now) => (Answer::Failed(ErrorCode::Internal), true),
             ValueQuery::Read(key) => {
                 let state = ValueAnswer::State(table.state(key, cx.now));
                 (Answer::Value(state), table.is_committed(key))
