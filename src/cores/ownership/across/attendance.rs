@@ -21,7 +21,7 @@ impl Slots {
             && let Some((turn, slot, user)) = cx.node.agenda.away.pop_first()
         {
             if let Some(mut slot) = self.owned(slot) {
-                slot.take_turn(&user, turn, until + AGAIN_MS, cx);
+                slot.attendant().take_turn(&user, turn, until + AGAIN_MS, cx);
             }
         }
     }
@@ -33,7 +33,9 @@ impl Slots {
         }
         self.looked_at_unsure = cx.now;
         for (slot, user) in std::mem::take(&mut cx.node.agenda.unsure) {
-            self.owned(slot).into_iter().for_each(|mut slot| slot.attend_each(&user, cx));
+            self.owned(slot)
+                .into_iter()
+                .for_each(|mut slot| slot.attendant().attend_each(&user, cx));
         }
     }
 }

@@ -52,32 +52,43 @@ impl Owned {
     }
 }
 
-impl OwnedSlot<'_> {
+/// An owned slot, as far as it notes who is there.
+pub(crate) struct Attendant<'a, 'owned> {
+    pub(super) slot: &'a mut OwnedSlot<'owned>,
+}
+
+impl<'owned> OwnedSlot<'owned> {
+    pub(crate) fn attendant(&mut self) -> Attendant<'_, 'owned> {
+        Attendant { slot: self }
+    }
+}
+
+impl Attendant<'_, '_> {
     /// Compares a user's record with the connections that the owner sees. A user who has come is online at
     /// once. For one who has gone, the time until offline begins.
     pub(super) fn attend(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
         if !cx.node.tracks_presence(user) {
             return;
         }
-        match (self.notes.wants(user), self.is_online(user)) {
-            (false, true) => self.notes.leave(self.id, user, cx.now, &mut cx.node.agenda),
+        match (self.slot.notes.wants(user), self.is_online(user)) {
+            (false, true) => self.slot.notes.leave(self.slot.id, user, cx.now, &mut cx.node.agenda),
             (true, false) => {
-                self.notes.stay(self.id, user, &mut cx.node.agenda);
-                self.log_user_change(user, UserChange::Online, cx);
+                self.slot.notes.stay(self.slot.id, user, &mut cx.node.agenda);
+                self.slot.log_user_change(user, UserChange::Online, cx);
             }
-            _ => self.notes.stay(self.id, user, &mut cx.node.agenda),
+            _ => self.slot.notes.stay(self.slot.id, user, &mut cx.node.agenda),
         }
         self.attend_each(user, cx);
     }
 
-    /// Calls [`OwnedSlot::attend`] for each user whose record doesn't match the connections.
+    /// Calls [`Self::attend`] for each user whose record doesn't match the connections.
     pub(super) fn attend_all(&mut self, cx: &mut SlotContext<'_>) {
-        let here = self.notes.audience.as_deref().into_iter().flat_map(Audience::channels);
+        let here = self.slot.notes.audience.as_deref().into_iter().flat_map(Audience::channels);
         let here = here.filter(|user| cx.node.tracks_presence(user));
         let came = here.filter(|user| !self.is_online(user));
-        let records = self.holding().into_iter().flat_map(|holding| holding.users());
+        let records = self.slot.holding().into_iter().flat_map(|holding| holding.users());
         let records = records.filter(|(_, record)| record.is_online()).map(|(user, _)| user);
-        let left = records.filter(|user| !self.notes.wants(user));
+        let left = records.filter(|user| !self.slot.notes.wants(user));
         for user in came.chain(left).cloned().collect::<Vec<_>>() {
             self.attend(&user, cx);
         }
@@ -94,18 +105,18 @@ impl OwnedSlot<'_> {
         again: Millis,
         cx: &mut SlotContext<'_>,
     ) {
-        let away = self.notes.away.get_mut(user).filter(|away| away.turn == turn);
+        let away = self.slot.notes.away.get_mut(user).filter(|away| away.turn == turn);
         let Some(away) = away else { return };
         away.turn = again;
         let change = UserChange::Offline { ago_ms: cx.now.since(away.since) };
-        cx.node.agenda.away.insert((again, self.id, user.clone()));
-        let gone = !self.notes.wants(user) && self.is_online(user);
-        if gone && self.notes.may_miss_a_holder(cx.now) {
+        cx.node.agenda.away.insert((again, self.slot.id, user.clone()));
+        let gone = !self.slot.notes.wants(user) && self.is_online(user);
+        if gone && self.slot.notes.may_miss_a_holder(cx.now) {
             // A gateway may not have told yet that the user is there.
             return;
         }
-        if !gone || self.log_user_change(user, change, cx) {
-            self.notes.stay(self.id, user, &mut cx.node.agenda);
+        if !gone || self.slot.log_user_change(user, change, cx) {
+            self.slot.notes.stay(self.slot.id, user, &mut cx.node.agenda);
         }
     }
 
@@ -113,22 +124,22 @@ impl OwnedSlot<'_> {
     /// time is over.
     pub(super) fn end_sessions(&mut self, cx: &mut SlotContext<'_>) {
         let ttl_ms = cx.node.sessions.ttl_ms;
-        let records = self.holding().into_iter().flat_map(|holding| holding.users());
+        let records = self.slot.holding().into_iter().flat_map(|holding| holding.users());
         let ends = records.flat_map(|(user, record)| {
             let mut changes = record.lapsed(cx.now);
-            if !self.notes.wants(user) {
+            if !self.slot.notes.wants(user) {
                 changes.extend(record.end(ttl_ms, cx.now));
             }
             changes.into_iter().map(|change| (user.clone(), change))
         });
         for (user, change) in ends.collect::<Vec<_>>() {
-            if !self.log_user_change(&user, change, cx) {
+            if !self.slot.log_user_change(&user, change, cx) {
                 return;
             }
         }
     }
 
     pub(super) fn is_online(&self, user: &Channel) -> bool {
-        self.holding().and_then(|holding| holding.user(user)).is_some_and(Record::is_online)
+        self.slot.holding().and_then(|holding| holding.user(user)).is_some_and(Record::is_online)
     }
 }

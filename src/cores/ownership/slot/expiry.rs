@@ -80,8 +80,8 @@ impl SlotState {
         }
         if let Some(mut owned) = self.owned() {
             OwnedValues(&mut owned).forget(&idle_values, cx);
-            owned.attend_all(cx);
-            owned.end_sessions(cx);
+            owned.attendant().attend_all(cx);
+            owned.attendant().end_sessions(cx);
         } else if empty {
             self.drop_holding(cx.node);
         }

@@ -97,8 +97,8 @@ impl OwnedSlot<'_> {
             PeerFrame::Unsubscribe { channel, client, detach, .. } => {
                 let audience = self.notes.audience.as_mut();
                 let left = audience.map(|it| it.unsubscribe(from, &channel, client, detach));
-                self.announce(left.into_iter().flatten(), false, cx);
-                self.attend(&channel, cx);
+                self.attendant().announce(left.into_iter().flatten(), false, cx);
+                self.attendant().attend(&channel, cx);
             }
             PeerFrame::Interest { interest, span } => {
                 self.replace_interest(from, interest.channels, &span, cx);

@@ -1,12 +1,12 @@
 //! Notes which users are in a channel, if the operator's backend is told of it. A user in a channel has a
 //! [seat](Channel::seat), and the seat has a record. So all that holds for users who come online and go offline holds for
 //! those who join and leave a channel.
+use super::attendance::Attendant;
 use super::audience::{self, PresenceChange};
 use super::host::SlotContext;
-use super::owned::OwnedSlot;
 use crate::protocol::channel::Channel;
 
-impl OwnedSlot<'_> {
+impl Attendant<'_, '_> {
     /// Tells gateways that clients are `here`, or have left, and notes what that means for their users.
     pub(super) fn announce(
         &mut self,
@@ -21,7 +21,7 @@ impl OwnedSlot<'_> {
                 seats.extend(channel.seat(&info.user));
             }
         });
-        audience::announce(self.id, noted, here, cx.out);
+        audience::announce(self.slot.id, noted, here, cx.out);
         seats.iter().for_each(|seat| self.attend(seat, cx));
     }
 
@@ -30,7 +30,7 @@ impl OwnedSlot<'_> {
         if cx.node.wanted.members.is_none() {
             return;
         }
-        let Some(audience) = self.notes.audience.as_deref() else { return };
+        let Some(audience) = self.slot.notes.audience.as_deref() else { return };
         let channels = audience.channels().filter(|channel| cx.node.wanted.has_members(channel));
         let seats = channels.flat_map(|channel| audience.seats(channel));
         let taken: Vec<Channel> = seats.filter(|seat| !self.is_online(seat)).collect();

@@ -33,7 +33,7 @@ impl OwnedSlot<'_> {
         if audience != Audience::default() {
             self.notes.audience = Some(Box::new(audience));
         }
-        self.attend_all(cx);
+        self.attendant().attend_all(cx);
     }
 
     /// Takes the interest of a gateway that answers only now that the slot is won.
@@ -47,7 +47,7 @@ impl OwnedSlot<'_> {
         self.bring_up_to_date(gateway, &channels, cx);
         let audience = self.notes.audience_mut();
         channels.into_iter().for_each(|it| adopt(audience, gateway, it));
-        self.attend_all(cx);
+        self.attendant().attend_all(cx);
     }
 
     /// Appends loose publications anew. Each keeps its idempotency key, which followers wouldn't know

@@ -119,8 +119,8 @@ impl OwnedSlot<'_> {
         if subscribed {
             let audience = self.notes.audience_mut();
             let came = audience.subscribe(from, channel, options.join_leave, shown);
-            self.announce(came, true, cx);
-            self.attend(channel, cx);
+            self.attendant().announce(came, true, cx);
+            self.attendant().attend(channel, cx);
         }
     }
 

@@ -56,10 +56,10 @@ impl OwnedSlot<'_> {
         let (came, left) = audience.replace(gateway, channels, span);
         followed.extend(attended(audience, gateway, cx.node));
         for user in followed {
-            self.attend(&user, cx);
+            self.attendant().attend(&user, cx);
         }
-        self.announce(left, false, cx);
-        self.announce(came, true, cx);
+        self.attendant().announce(left, false, cx);
+        self.attendant().announce(came, true, cx);
         self.bring_up_to_date(gateway, &positions, cx);
     }
 
@@ -68,9 +68,9 @@ impl OwnedSlot<'_> {
         let Some(audience) = self.notes.audience.as_deref_mut() else { return };
         let followed = attended(audience, gateway, cx.node);
         let left = audience.forget(gateway);
-        self.announce(left, false, cx);
+        self.attendant().announce(left, false, cx);
         for user in followed {
-            self.attend(&user, cx);
+            self.attendant().attend(&user, cx);
         }
     }
 
