@@ -17,7 +17,8 @@ use crate::peers::Peers;
 use crate::protocol::peer::{Lane, PeerFrame};
 
 /// The protocols whose processes share `processes.shared_namespace` with clients.
-const SHARED_SPACES: &[SharedSpace] = &[SharedSpace::plain(BusSpace::Redis, "redis")];
+const SHARED_SPACES: &[SharedSpace] =
+    &[SharedSpace::plain(BusSpace::Redis, "redis"), crate::workerman::SHARED_SPACE];
 
 /// Shares `processes.shared_namespace`, if it is set, in the name of a shard.
 pub(super) fn share(

@@ -3,6 +3,7 @@
 //! - Without sockets: `frame` (how both protocols cut their bytes), `body` (the fields of a frame), `value` (PHP values,
 //!   which are copied and never built), `number` (how PHP adds and writes numbers).
 //! - [`ChannelService`]: events go over the bus. `sending` puts jobs into the store's queues, `working` fetches them.
+//!   `shared` turns events into publications for clients, and back.
 //! - [`GlobalDataService`]: `variables` are values of the store.
 mod body;
 mod channel;
@@ -10,6 +11,7 @@ mod frame;
 mod global_data;
 mod number;
 mod sending;
+mod shared;
 mod value;
 mod variables;
 mod working;
@@ -20,6 +22,7 @@ pub use channel::ChannelService;
 pub use frame::FRAME_BYTES_MAX;
 pub use global_data::{ANSWER_TIMEOUT, GlobalDataService};
 pub use sending::ENQUEUE_TIMEOUT;
+pub use shared::SHARED_SPACE;
 pub use value::NESTING_MAX;
 pub use working::WATCHED_MAX;
 
