@@ -26,7 +26,7 @@ from harness.programs import program
 from harness.redis import RedisClient, redis_cluster, redis_server, request
 
 # So often each client sends in a first run, which shows how many requests fit into the time.
-TRIAL_TURNS = 50
+TRIAL_TURNS = 20
 # So the benchmark writes the numbers in its keys.
 KEY = "key:{:012}"
 
@@ -89,7 +89,7 @@ def subscribed(port: int) -> Iterator[None]:
     with socket.create_connection(("127.0.0.1", port)) as subscriber:
         subscriber.sendall(request("SUBSCRIBE", "news"))
         assert subscriber.recv(100).endswith(b":1\r\n")
-        with subprocess.Popen(["cat"], stdin=subscriber, stdout=subprocess.DEVNULL) as reader:
+        with subprocess.Popen(["cat"], stdin=subscriber.fileno(), stdout=subprocess.DEVNULL) as reader:
             try:
                 yield
                 assert reader.poll() is None, "the server has closed the subscriber's connection"

@@ -8,7 +8,7 @@ import socket
 import time
 
 import pytest
-from harness import API_KEY, eventually, settings
+from harness import API_KEY, Node, eventually, settings
 from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, request, start_all
 from harness.redis_judge import Twins, ValueCommands
 
@@ -17,16 +17,16 @@ FEW_SLOTS = "slots = 256\n"
 MIB = 1 << 20
 
 
-async def connect(node, version=2):
-    return await RedisClient.connect(node.redis_port, version)
+async def connect(node: Node) -> RedisClient:
+    return await RedisClient.connect(node.redis_port)
 
 
-def is_error(answer, *words):
+def is_error(answer: object, *words: str) -> bool:
     return isinstance(answer, RedisError) and all(word in answer.text for word in words)
 
 
 @pytest.mark.parametrize("version", [2, 3])
-async def test_commands_on_values_get_the_answers_of_redis(version):
+async def test_commands_on_values_get_the_answers_of_redis(version: int):
     async with redis_cluster(2, more=FEW_SLOTS) as c, redis_server() as judge:
         twins = [await Twins.connect(judge.port, node.redis_port, version) for node in c]
         commands, ends = ValueCommands(seed=version), set()
@@ -40,7 +40,7 @@ async def test_commands_on_values_get_the_answers_of_redis(version):
 
 
 @pytest.mark.parametrize("version", [2, 3])
-async def test_subscribers_hear_what_they_hear_of_redis(version):
+async def test_subscribers_hear_what_they_hear_of_redis(version: int):
     async with redis_cluster(2) as c, redis_server() as judge:
         *subscribers, publisher = [
             await Twins.connect(judge.port, node.redis_port, version) for node in (c[0], c[1], c[0])
@@ -232,7 +232,7 @@ async def test_scan_meets_each_key_once_and_values_end_in_time():
         assert sorted(found) == sorted(keys)
         assert await one("SET", "short", 1, "PX", 50) == "OK"
 
-        async def has_ended():
+        async def has_ended() -> bool:
             return await other("GET", "short") is None
 
         await eventually(has_ended)
@@ -242,7 +242,7 @@ async def test_scan_meets_each_key_once_and_values_end_in_time():
 async def test_commands_that_read_before_they_write_lose_no_update():
     async with redis_cluster(2) as c:
 
-        async def count(node):
+        async def count(node: Node):
             client = await connect(node)
             for _ in range(20):
                 both = [["MULTI"], ["INCRBYFLOAT", "x", 0.5], ["INCRBYFLOAT", "y", 0.5], ["EXEC"]]
@@ -261,7 +261,7 @@ async def test_nothing_is_lost_or_done_twice_when_a_node_is_killed():
     async with redis_cluster(3) as c:
         rounds, counters, sums, winners = 120, 12, [], []
 
-        async def work(client, name):
+        async def work(client: RedisClient, name: int):
             for n in range(rounds):
                 if (name, n) == (0, rounds // 3):
                     c[2].kill()
@@ -289,7 +289,7 @@ async def test_each_node_is_a_sentinel_that_names_itself_and_knows_the_living():
         assert is_error(await client("SENTINEL", "replicas", "other"), "No such master")
         assert await client("SENTINEL", "masters") == [await client("SENTINEL", "master", "mymaster")]
 
-        async def names(*nodes):
+        async def names(*nodes: Node) -> bool:
             ports = [entry[entry.index(b"port") + 1] for entry in await client("SENTINEL", "sentinels", "mymaster")]
             return ports == [b"%d" % node.redis_port for node in nodes]
 
@@ -310,7 +310,7 @@ async def test_a_full_node_refuses_and_drops_nothing():
         assert await client.pipeline([["STRLEN", n] for n in range(stored + 1)]) == [len(value)] * stored + [0]
         assert await client("DEL", *range(stored)) == stored
 
-        async def has_room():
+        async def has_room() -> bool:
             return await client("SET", "again", value) == "OK"
 
         await eventually(has_room, 20)

@@ -2,11 +2,10 @@
 
 import asyncio
 import contextlib
-import pathlib
-import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
+from subprocess import DEVNULL
 from typing import Any, Self
 
 from .cluster import Cluster, cluster
@@ -52,7 +51,7 @@ class RedisClient:
             assert isinstance(await client("HELLO", version), list)
         return client
 
-    async def __call__(self, *words: Word) -> Any:
+    async def __call__(self, *words: Word) -> object:
         self.send([words])
         return await self.next()
 
@@ -63,7 +62,7 @@ class RedisClient:
         self.send(commands)
         return [frame.value for frame in await self.frames(len(commands))]
 
-    async def next(self) -> Any:
+    async def next(self) -> object:
         return (await self.frames(1))[0].value
 
     async def frames(self, count: int) -> list[RespFrame]:
@@ -107,8 +106,8 @@ async def answers(port: int) -> None:
 
 def open_redis(node: Node) -> Node:
     """Gives a node a port for Redis, from its next start on: `node.redis_port`."""
-    node.redis_port = free_port()
-    node.args += ["--set", f"redis.listen=127.0.0.1:{node.redis_port}"]
+    port = vars(node)["redis_port"] = free_port()
+    node.args += ["--set", f"redis.listen=127.0.0.1:{port}"]
     return node
 
 
@@ -129,7 +128,7 @@ async def start_all(nodes: Cluster) -> None:
 
 
 @contextlib.asynccontextmanager
-async def redis_cluster(size: int, on_disk: bool = False, **options: Any) -> AsyncIterator[Cluster]:
+async def redis_cluster(size: int, on_disk: bool = False, **options: object) -> AsyncIterator[Cluster]:
     """A cluster as `cluster` makes it, in which each node has a `redis_port`."""
     async with cluster(size, start=False, **options) as nodes:
         for node in nodes:
@@ -153,11 +152,10 @@ async def redis_server(*options: Word) -> AsyncIterator[RedisServer]:
     assert path, "there is no redis-server: run .ci/test setup"
     with tempfile.TemporaryDirectory(prefix="orbweb-redis-") as folder:
         words = [path, "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", folder, *options]
-        with (pathlib.Path(folder) / "log").open("wb") as log:
-            process = subprocess.Popen([str(word) for word in words], stdin=subprocess.DEVNULL, stdout=log)
+        process = await asyncio.create_subprocess_exec(*map(str, words), stdin=DEVNULL, stdout=DEVNULL)
         try:
             await answers(port)
             yield RedisServer(port, process.pid)
         finally:
             process.kill()
-            process.wait()
+            await process.wait()

@@ -2,8 +2,8 @@
 
 import random
 import time
-from collections.abc import Callable
-from typing import Self
+from collections.abc import Callable, Sequence
+from typing import Any, Self
 
 from .redis import RedisClient, RespFrame, Word
 
@@ -34,7 +34,7 @@ class Twins:
         self.node.send(commands)
         wanted, got = await self.judge.frames(len(commands)), await self.node.frames(len(commands))
         for at, (command, want, have) in enumerate(zip(commands, wanted, got, strict=True)):
-            assert is_same(command, want, have), f"{command}: {have.raw}, not {want.raw}, after {commands[:at]}"
+            assert is_same(command, want, have), f"{command}: {have.raw!r}, not {want.raw!r}, after {commands[:at]}"
         return got
 
     async def hear_the_same(self) -> int:
@@ -83,7 +83,8 @@ class ValueCommands:
 
     def command(self) -> Command:
         """A command that may stand in a transaction, too."""
-        pick, key = self.random.choice, self.key
+        pick: Callable[[Sequence[Any]], Any] = self.random.choice
+        key = self.key
         some = range(self.random.randint(1, 4))
         expire, unit = pick([("EXPIRE", "EX"), ("PEXPIRE", "PX"), ("EXPIREAT", "EXAT"), ("PEXPIREAT", "PXAT")])
         makers: list[Callable[[], Command]] = [
@@ -110,7 +111,8 @@ class ValueCommands:
 
     def batch(self) -> list[Command]:
         """Some commands for one pipeline. No transaction is open after it, but keys may be watched."""
-        pick, kind = self.random.choice, self.random.random()
+        pick: Callable[[Sequence[Any]], Any] = self.random.choice
+        kind = self.random.random()
         commands = [self.command() for _ in range(self.random.randint(0, 8))]
         if kind < 0.35:
             stray = pick([[]] * 12 + [[["MULTI"]], [["WATCH", "b"]], [["NOTHING", "a"]], [["DBSIZE"], ["GET", "b"]]])
