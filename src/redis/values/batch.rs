@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use super::commit::{REQUESTS_AT_ONCE, StepResult, commit, in_part, outcome_of_read};
-use super::{Attempts, ValueOverlay, ValuePlan};
+use super::{ContendedTries, ValueOverlay, ValuePlan};
 use crate::protocol::ids::Slot;
 use crate::protocol::value::{StepOutcome, ValueGuard, ValueKey, ValueStep};
 use crate::redis::errors::{ANSWER_BYTES_MAX, long_answer};
@@ -136,7 +136,7 @@ impl ChoreGroup<'_> {
     async fn compute(&self, store: &Store, watched: &[ValueGuard]) -> GroupResult {
         let mut keys: Vec<_> = watched.iter().map(|guard| &guard.key).collect();
         self.chores.iter().for_each(|chore| keys.extend(chore.keys()));
-        let mut attempts = Attempts::default();
+        let mut attempts = ContendedTries::default();
         loop {
             let mut values = ValueOverlay::default();
             values.load(store, keys.clone()).await?;

@@ -126,12 +126,12 @@ fn length(state: &ValueState) -> usize {
 
 /// Counts the tries of a command whose keys others change.
 #[derive(Debug, Default)]
-pub struct Attempts {
+pub struct ContendedTries {
     failed: u32,
     first_failure: Option<Instant>,
 }
 
-impl Attempts {
+impl ContendedTries {
     /// Waits for the time of the next try. Fails if there were enough.
     pub async fn again(&mut self) -> Result<(), Resp> {
         if self.first_failure.get_or_insert_with(Instant::now).elapsed() > CONTENDED_MAX {
