@@ -13,6 +13,7 @@ use crate::gateway::Cause;
 use crate::gateway::dialect::{Deed, Farewell, GrantedChannel, Rejection, Utterance};
 use crate::gateway::token::Grant;
 use crate::protocol::message::ClientInfo;
+use crate::protocol::payload::{self, NESTING_MAX};
 
 /// Longest `user_info` in bytes. Every member of a channel gets those of all others.
 const USER_INFO_BYTES_MAX: usize = 4096;
@@ -179,7 +180,7 @@ fn granted(
     if rules.has_members {
         let (user, info) = member.and_then(member_of).ok_or_else(|| {
             let why = format!(
-                "channel_data must be JSON with a user_id of at most {USER_ID_BYTES_MAX} bytes and a user_info of at most {USER_INFO_BYTES_MAX}"
+                "channel_data must be JSON with a user_id of at most {USER_ID_BYTES_MAX} bytes and a user_info of at most {USER_INFO_BYTES_MAX} bytes and {NESTING_MAX} levels"
             );
             NotSubscribed::new(Cause::Command, why)
         })?;
@@ -194,8 +195,9 @@ fn member_of(channel_data: &str) -> Option<(String, Bytes)> {
     let info = data.user_info.map(RawValue::get).filter(|info| *info != "null").unwrap_or_default();
     // Line feeds would end a message.
     let info = info.replace(['\n', '\r'], " ");
-    let is_short = info.len() <= USER_INFO_BYTES_MAX;
-    Some((id(data.user_id)?, Bytes::from(info))).filter(|_| is_short)
+    // Clients with other SDKs parse it, too.
+    let fits = info.len() <= USER_INFO_BYTES_MAX && payload::check(&info).is_ok();
+    Some((id(data.user_id)?, Bytes::from(info))).filter(|_| fits)
 }
 
 fn sign_in(app: &App, SignInData { auth, user_data }: &SignInData, client: &ClientInfo) -> Deed {

@@ -160,17 +160,22 @@ pub(super) fn push(app: &App, push: &Push<'_>) -> Vec<u8> {
     }
 }
 
+/// Its `user_info` goes on as it came: not all JSON can be read into a value and written again.
+#[derive(Serialize)]
+struct MemberData<'a> {
+    user_id: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user_info: Option<&'a RawValue>,
+}
+
 /// A member who has come, or has left.
 fn member_event(app: &App, channel: &str, info: &ClientInfo, is_here: bool) -> Vec<u8> {
     let name = app.name_of(channel).filter(|name| NameRules::of(name).has_members);
-    let Some((name, id)) = name.zip(app.user_id(&info.user)) else { return Vec::new() };
-    let (event, data) = match is_here {
-        true => {
-            ("pusher_internal:member_added", json!({ "user_id": id, "user_info": user_info(info) }))
-        }
-        false => ("pusher_internal:member_removed", json!({ "user_id": id })),
-    };
-    about(event, &name, &data.to_string()).write()
+    let Some((name, user_id)) = name.zip(app.user_id(&info.user)) else { return Vec::new() };
+    let event =
+        if is_here { "pusher_internal:member_added" } else { "pusher_internal:member_removed" };
+    let data = MemberData { user_id, user_info: is_here.then(|| user_info(info)) };
+    about(event, &name, &serde_json::to_string(&data).unwrap_or_default()).write()
 }
 
 fn publication_event(app: &App, channel: &str, publication: &PublicationFields<'_>) -> Vec<u8> {

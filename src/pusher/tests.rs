@@ -1,7 +1,6 @@
 //! Clients of Pusher at a gateway whose cores are fake.
 use std::sync::Arc;
 
-use ring::hmac;
 use serde_json::{Value, json};
 
 use super::app::tests::{app, app_with};
@@ -11,6 +10,9 @@ use crate::config::{Config, HookList, HookName};
 use crate::gateway::GatewayConfig;
 use crate::gateway::tests::rig::{Client, Read, Rig, config, run};
 use crate::hooks::{HookStats, Hooks};
+
+mod bounds;
+mod members;
 
 fn served() -> GatewayConfig {
     let mut config = config();
@@ -25,10 +27,7 @@ fn served() -> GatewayConfig {
 }
 
 fn signed(text: &str) -> String {
-    let key = hmac::Key::new(hmac::HMAC_SHA256, b"secret-1");
-    let signature = hmac::sign(&key, text.as_bytes());
-    let hex: String = signature.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("key-1:{hex}")
+    format!("key-1:{}", app().sign(text.as_bytes()))
 }
 
 /// An event that clients get, and what its data says.
@@ -58,6 +57,15 @@ async fn subscribe(
 ) -> (String, Value) {
     let channel_data =
         user.map(|user| json!({ "user_id": user, "user_info": { "name": user } }).to_string());
+    subscribe_with(client, socket, channel, channel_data).await
+}
+
+async fn subscribe_with(
+    client: &mut Client,
+    socket: &str,
+    channel: &str,
+    channel_data: Option<String>,
+) -> (String, Value) {
     let member = channel_data.as_ref().map(|data| format!(":{data}")).unwrap_or_default();
     let auth = signed(&format!("{socket}:{channel}{member}"));
     let data = json!({ "channel": channel, "auth": auth, "channel_data": channel_data });
@@ -101,33 +109,6 @@ async fn private_channels_need_a_signature_and_the_answer_tells_nothing_of_the_r
         }
         assert_eq!(subscribe(&mut client, &socket, "private-a", None).await.0, SUBSCRIBED);
         assert_eq!(subscribe(&mut client, &socket, "private-a", None).await.0, SUBSCRIBED, "again");
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn members_are_told_of_users_and_not_of_connections() {
-    run(served(), async |rig| {
-        let (mut ann, socket) = connect(&rig).await;
-        let (name, data) = subscribe(&mut ann, &socket, "presence-a", Some("ann")).await;
-        assert_eq!(name, SUBSCRIBED);
-        let hash = json!({ "ann": { "name": "ann" } });
-        assert_eq!(data["presence"], json!({ "count": 1, "ids": ["ann"], "hash": hash }));
-        let mut bos = Vec::new();
-        for _ in 0..2 {
-            let (mut bo, socket) = connect(&rig).await;
-            let (_, data) = subscribe(&mut bo, &socket, "presence-a", Some("bo")).await;
-            assert_eq!(data["presence"]["ids"], json!(["ann", "bo"]));
-            bos.push(bo);
-        }
-        let (name, data) = event(&mut ann).await;
-        let bo = json!({ "user_id": "bo", "user_info": { "name": "bo" } });
-        assert_eq!((&*name, data), ("pusher_internal:member_added", bo));
-        drop(bos);
-        let (name, data) = event(&mut ann).await;
-        assert_eq!((&*name, data), ("pusher_internal:member_removed", json!({ "user_id": "bo" })));
-        ann.send(json!({ "event": "pusher:ping" })).await;
-        assert_eq!(event(&mut ann).await.0, "pusher:pong", "each was told once");
     })
     .await;
 }

@@ -16,6 +16,9 @@ use crate::protocol::message::{ClientInfo, Message, Publication};
 use crate::protocol::peer::{Act, Answer, Attribute, Body, Query, Selection, Subscribed};
 use crate::protocol::user::{Revoked, Status, UserChange, UserState};
 
+/// Bytes that a client of another node tells of itself.
+pub(crate) const PRESENT_INFO_BYTES: usize = 4_000;
+
 /// A handle to the cores.
 #[derive(Clone)]
 pub(crate) struct FakeCore(Arc<Mutex<State>>);
@@ -105,6 +108,26 @@ impl FakeCore {
         let tags = [(tag.0.to_owned(), tag.1.to_owned())].into();
         let message = Message { data: data.as_bytes().into(), tags, ..Message::default() };
         self.state().publish(&channel, Arc::new(message), true);
+    }
+
+    /// Makes a client of another node present in a channel. `told`: subscribers hear that it joins.
+    pub(crate) fn attend(&self, channel: &str, user: &str, client: u128, told: bool) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let conn_info = format!("\"{}\"", "x".repeat(PRESENT_INFO_BYTES)).into();
+        let (user, client) = (user.into(), ClientId(client));
+        let info = ClientInfo { user, client, conn_info, chan_info: Bytes::new() };
+        let mut state = self.state();
+        let kept = state.channels.entry(channel.clone()).or_default();
+        kept.subscribers.insert(client, (ShardId(0), Some(info.clone())));
+        if told {
+            state.deliver(&channel, DeliveryBody::Join(info));
+        }
+    }
+
+    /// Forgets such a client without a word, as a new owner does whose predecessor has died with it.
+    pub(crate) fn forget(&self, channel: &str, client: u128) {
+        let channel = Channel::parse(channel).expect("a channel");
+        self.state().channels.entry(channel).or_default().subscribers.remove(&ClientId(client));
     }
 
     /// Sets the channels that a user's record names.
