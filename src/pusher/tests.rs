@@ -184,6 +184,34 @@ async fn the_last_event_arrives_though_it_was_sent_while_the_subscription_began(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cache_channel_begins_with_its_last_event_though_its_owner_was_not_ready() {
+    // One question finds out where the channel is, and the next one brings the event.
+    for failing in 0..2 {
+        run(served(), async |rig| {
+            let name = "app:cache-a";
+            rig.core.publish_tagged(name, "1", ("event", "last"));
+            let (mut client, socket) = connect(&rig).await;
+            rig.core.be_silent(name);
+            let cores = async {
+                for question in 0..=failing {
+                    rig.core.be_silent(name);
+                    while rig.core.unanswered() == 0 {
+                        tokio::time::sleep(Duration::from_millis(1)).await;
+                    }
+                    rig.core.refuse_subscribes((question == failing).then_some(ErrorCode::Internal));
+                    rig.core.answer_late();
+                }
+                rig.core.refuse_subscribes(None);
+            };
+            let (begun, ()) = tokio::join!(subscribe(&mut client, &socket, "cache-a", None), cores);
+            assert_eq!(begun.0, SUBSCRIBED, "question {failing} failed");
+            assert_eq!(event(&mut client).await, ("last".to_owned(), json!(1)));
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_secret_counts_for_clients_that_are_there() {
     run(served(), async |rig| {
         let (mut client, socket) = connect(&rig).await;

@@ -69,7 +69,8 @@ impl<S> Connection<S> {
     /// Sets the time at which the session asks again for subscriptions that weren't ready.
     pub(in crate::gateway) fn set_retry(&mut self, now: u64) {
         if !self.closing {
-            self.due.retry = if self.session.has_unready() { now + RETRY_TICKS } else { 0 };
+            let waits = self.session.is_connected() && self.session.subscriptions.has_unready();
+            self.due.retry = if waits { now + RETRY_TICKS } else { 0 };
         }
     }
 

@@ -130,8 +130,7 @@ impl Session {
         }
         for (channel, subscription) in self.subscriptions.all.iter() {
             let from = match &subscription.state {
-                State::Unready { from } => **from,
-                State::Asked { wanted, .. } => wanted.from,
+                State::Unready { wanted } | State::Asked { wanted, .. } => wanted.from,
                 _ => continue,
             };
             // Python SDKs before 0.7 can't learn of a subscription later.

@@ -70,7 +70,7 @@ impl Session {
             return;
         }
         effects.ends_anew |= ends(grant.as_deref());
-        let state = State::Unready { from: Box::new(from) };
+        let state = State::Unready { wanted: Box::new(Wanted { from, wishes: None, last }) };
         let subscription = Subscription { state, kind: Kind::ServerSide, grant };
         self.subscriptions.all.insert(channel.clone(), subscription);
         if self.ask_server_side(channel, from, last, scene, effects).is_err() {
@@ -124,7 +124,7 @@ impl Session {
         let CoreReply::Subscribed(Subscribed { position, recovered, publications, user }) = reply
         else {
             // It isn't ready, or nobody knows whether it is. Meanwhile the client keeps its position.
-            subscription.state = State::Unready { from: Box::new(from) };
+            subscription.state = State::Unready { wanted: wanted.clone() };
             effects.unready = true;
             return self.settle(None, scene, effects);
         };
@@ -179,20 +179,11 @@ impl Session {
         }
     }
 
-    /// Whether [`Session::retry_unready`] has something to do.
-    pub(in crate::gateway) fn has_unready(&self) -> bool {
-        let is_unready = |it: &Subscription| matches!(it.state, State::Unready { .. });
-        self.is_connected() && self.subscriptions.all.values().any(is_unready)
-    }
-
     /// Asks again for the server-side subscriptions that weren't ready.
     pub(in crate::gateway) fn retry_unready(&mut self, scene: Scene<'_>, effects: &mut Effects) {
-        let unready = self.subscriptions.all.iter().filter_map(|(channel, it)| match &it.state {
-            State::Unready { from } => Some((channel.clone(), **from)),
-            _ => None,
-        });
-        for (channel, from) in unready.collect::<Vec<_>>() {
-            if self.ask_server_side(&channel, from, Last::No, scene, effects).is_err() {
+        let unready = self.subscriptions.unready().map(|(it, wanted)| (it.clone(), wanted.clone()));
+        for (channel, Wanted { from, last, .. }) in unready.collect::<Vec<_>>() {
+            if self.ask_server_side(&channel, from, last, scene, effects).is_err() {
                 effects.unready = true;
             }
         }

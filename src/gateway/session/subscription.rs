@@ -60,7 +60,7 @@ pub(super) enum State {
     /// client subscribes again first, as pages do that are built twice.
     Dropped { attempt: u64, wanted: Box<Wanted> },
     /// A server-side subscription wasn't ready. The session will ask for it again.
-    Unready { from: Box<Recover> },
+    Unready { wanted: Box<Wanted> },
     /// Deliveries go to the client.
     Active,
     /// The client must subscribe again. An unsubscribe push will tell it.

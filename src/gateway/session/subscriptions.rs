@@ -106,6 +106,19 @@ impl Subscriptions {
         Ok(())
     }
 
+    /// The server-side subscriptions for which the cores must be asked again.
+    pub(super) fn unready(&self) -> impl Iterator<Item = (&Channel, &Wanted)> {
+        self.all.iter().filter_map(|(channel, subscription)| match &subscription.state {
+            State::Unready { wanted } => Some((channel, &**wanted)),
+            _ => None,
+        })
+    }
+
+    /// Whether there are any such.
+    pub(in crate::gateway) fn has_unready(&self) -> bool {
+        self.unready().next().is_some()
+    }
+
     /// Counts the channels to which the client is subscribed or is about to be.
     fn count(&self) -> usize {
         self.all.values().filter(|it| !matches!(it.state, State::Dropped { .. })).count()
