@@ -34,6 +34,7 @@ mod lapses;
 mod later;
 mod leavers;
 mod members;
+mod newcomers;
 mod orders;
 mod outgoing;
 mod post;
@@ -49,7 +50,7 @@ mod write_queue;
 use connections::Connections;
 use lapses::Lapses;
 use leavers::Leavers;
-use members::{MemberLists, Newcomer, Usher};
+use members::{MemberLists, Newcomer};
 pub(super) use orders::{Accepted, Arrival, Order, ShardSeed};
 use post::Addressees;
 use requests::Requests;
@@ -202,10 +203,10 @@ impl<S: Socket> Shard<S> {
 
     fn handle_reply(&mut self, number: u64, reply: CoreReply) {
         let Some((key, mut expects)) = self.requests.expected.remove(&number) else {
-            return Usher(self).handle_answer(number, &reply);
+            return self.handle_members(number, &reply);
         };
         let long = Reads::concern(&expects);
-        let unsent = if long { self.answer_bytes(key) } else { 0 };
+        let unsent = if long { self.connections.answer_bytes(key) } else { 0 };
         let mut took = None;
         self.session(key, |session, scene, effects| {
             if let Expects::Publish { since_us, span, .. } = &mut expects {
@@ -217,7 +218,7 @@ impl<S: Socket> Shard<S> {
         });
         took.into_iter().for_each(|us| self.requests.published.note(us));
         if long {
-            let bytes = self.answer_bytes(key).saturating_sub(unsent);
+            let bytes = self.connections.answer_bytes(key).saturating_sub(unsent);
             let connection = self.connections.get_mut(key);
             if let Some(reads) = connection.and_then(|connection| connection.reads.as_mut()) {
                 reads.answered(bytes);
@@ -227,11 +228,6 @@ impl<S: Socket> Shard<S> {
         self.go_on(key);
     }
 
-    /// Bytes of answers that wait for a client.
-    fn answer_bytes(&mut self, key: Key) -> usize {
-        self.connections.get_mut(key).map_or(0, |connection| connection.backlog.answer_bytes())
-    }
-
     /// Closes all connections, because the mailbox lost messages and nobody knows which. The clients recover
     /// from their positions.
     fn overflowed(&mut self) {
@@ -239,6 +235,7 @@ impl<S: Socket> Shard<S> {
         let connections = self.connections.places.len();
         tracing::warn!(shard = self.requests.shard.0, connections, "shard.overflow");
         self.requests.expected.clear();
+        self.members.asked.clear();
         self.lapses.waiting.clear();
         for key in self.connections.keys(|_| true) {
             self.close(key, Disconnect::InsufficientState, "");
@@ -306,7 +303,13 @@ impl<S: Socket> Shard<S> {
         for inquiry in effects.inquiries {
             self.inquire(key, inquiry);
         }
-        newcomers.into_iter().for_each(|newcomer| Usher(self).enter(newcomer));
+        for newcomer in newcomers {
+            let channel = newcomer.joined.channel.clone();
+            match self.members.enter(newcomer, self.wheel.now()) {
+                true => self.admit(&channel, Vec::new()),
+                false => self.members.ask(&mut self.requests, &self.rules),
+            }
+        }
         if let Some((code, reason)) = effects.close_with {
             return self.close_with(key, code, &reason);
         }

@@ -6,6 +6,7 @@ use crate::gateway::attendance::{ATTENDEES_MAX, Attendee};
 use crate::gateway::connection::{Connection, Key};
 use crate::gateway::dialect::Reception;
 use crate::gateway::laggards::{self, Looked};
+use crate::gateway::session::Kind;
 use crate::protocol::channel::Channel;
 
 /// See the module.
@@ -50,6 +51,21 @@ impl<S> Connections<S> {
     /// The keys of the connections for which `wanted` is true.
     pub(super) fn keys(&self, wanted: impl Fn(&Connection<S>) -> bool) -> Vec<Key> {
         self.places.iter().filter(|(_, it)| wanted(it)).map(|(_, it)| it.key).collect()
+    }
+
+    /// The keys of those subscribers whose subscriptions are of a wanted kind.
+    pub(super) fn keys_of(
+        &self,
+        subscribers: &[(usize, Subscriber)],
+        wanted: impl Fn(Kind) -> bool,
+    ) -> Vec<Key> {
+        let wanted = subscribers.iter().filter(|(_, subscriber)| wanted(subscriber.kind));
+        wanted.filter_map(|(place, _)| Some(self.places.get(*place)?.key)).collect()
+    }
+
+    /// Bytes of answers that wait for a client.
+    pub(super) fn answer_bytes(&mut self, key: Key) -> usize {
+        self.get_mut(key).map_or(0, |connection| connection.backlog.answer_bytes())
     }
 
     /// Lets clients that speak other protocols go by other rules.

@@ -17,8 +17,8 @@ use super::outgoing::Outgoing;
 use super::subscriptions::{Subscriber, Subscriptions};
 use super::underway::Sent;
 use super::{Shard, crowds};
-use crate::gateway::connection::{Connection, Key, Written};
-use crate::gateway::session::{Kind, Session};
+use crate::gateway::connection::{Connection, Written};
+use crate::gateway::session::Kind;
 use crate::gateway::socket::Socket;
 use crate::gateway::wire::Wire;
 
@@ -70,7 +70,7 @@ impl<S: Socket> Shard<S> {
             }
             // Subscriptions of the user's connections begin and end, so that they match the user's record.
             DeliveryBody::Subscriptions(channels) => {
-                for key in self.subscribers(channel, |_| true) {
+                for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true) {
                     self.session(key, |it, scene, effects| {
                         it.follow_record(channels, scene, effects);
                     });
@@ -78,14 +78,14 @@ impl<S: Socket> Shard<S> {
             }
             // Closes the user's connections whose tokens are revoked.
             DeliveryBody::Revoked(revoked) => {
-                for key in self.subscribers(channel, |_| true) {
+                for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true) {
                     self.session(key, |it, scene, effects| it.heed(revoked, scene, effects));
                 }
             }
             // The cores wait for the answer to an order, even if the connections have just gone.
             DeliveryBody::Order { of, selection, act } => self.obey(channel, *of, selection, act),
             DeliveryBody::Lost => {
-                for key in self.subscribers(channel, |kind| kind == Kind::ServerSide) {
+                for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |kind| kind == Kind::ServerSide) {
                     self.close(key, Disconnect::InsufficientState, "");
                 }
                 self.lapse(channel, |kind| kind != Kind::ServerSide);
@@ -128,7 +128,7 @@ impl<S: Socket> Shard<S> {
         let mut connections = Vec::new();
         let keys = match inbox.is_of_anonymous() {
             true => self.connections.keys(|connection| connection.session.is_anonymous()),
-            false => self.subscribers(inbox, |_| true),
+            false => self.connections.keys_of(self.subscriptions.hub.subscribers(inbox), |_| true),
         };
         for key in keys {
             let Some(connection) = self.connections.get_mut(key) else { continue };
@@ -147,15 +147,9 @@ impl<S: Socket> Shard<S> {
         self.requests.tell(inbox.clone(), ChannelOptions::default(), ask);
     }
 
-    fn subscribers(&self, channel: &Channel, wanted: impl Fn(Kind) -> bool) -> Vec<Key> {
-        let subscribers = self.subscriptions.hub.subscribers(channel).iter();
-        let wanted = subscribers.filter(|(_, subscriber)| wanted(subscriber.kind));
-        wanted.filter_map(|(place, _)| Some(self.connections.places.get(*place)?.key)).collect()
-    }
-
     /// Ends the subscriptions of these kinds, so that their clients subscribe again.
     fn lapse(&mut self, channel: &Channel, wanted: impl Fn(Kind) -> bool) {
-        for key in self.subscribers(channel, wanted) {
+        for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), wanted) {
             self.session(key, |session, scene, effects| {
                 session.subscriptions.lapse(channel, session.info.client, scene, effects);
             });
@@ -182,7 +176,7 @@ impl<S: Socket> Shard<S> {
             let Some(connection) = self.connections.places.get_mut(*index) else { continue };
             let Subscriber { wire, choice, .. } = *subscriber;
             let (frame, mark) = match choice {
-                None if wire == Wire::Foreign => match translated(&connection.session, push) {
+                None if wire == Wire::Foreign => match push.translated(&connection.session) {
                     Some(frame) => (frame, mark),
                     None => continue,
                 },
@@ -223,11 +217,6 @@ impl<S: Socket> Shard<S> {
         }
         count
     }
-}
-
-/// The frame for a client that speaks another protocol.
-fn translated<'p>(session: &Session, push: &'p Outgoing<'_>) -> Option<&'p Bytes> {
-    push.translated(&**session.dialect.as_ref()?, session.info.client)
 }
 
 /// Notes how far an `EventSource` comes with what waits for it. Only for a push that is in its backlog: the client may be

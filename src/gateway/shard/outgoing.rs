@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::gateway::dialect::Dialect;
+use crate::gateway::session::Session;
 use crate::gateway::wire::Wire;
 use crate::gateway::ws::{payload, text};
 use crate::mailbox::Frames;
@@ -142,8 +143,21 @@ impl<'a> Outgoing<'a> {
         self.plain.frame(&self.push, self.bytes, wire, (self.shared, 0))
     }
 
-    /// The frame for a client that speaks another protocol; `None` if it doesn't get the push.
-    pub(super) fn translated(&self, dialect: &dyn Dialect, client: ClientId) -> Option<&Bytes> {
+    /// The frame for a client that speaks another protocol; `None` if it doesn't get the push. The first such client has
+    /// it translated. The sessions of the others are read only if some connection doesn't get it.
+    pub(super) fn translated(&self, session: &Session) -> Option<&Bytes> {
+        let Translated { frame, except } = match self.translated.get() {
+            Some(translated) => translated,
+            None => {
+                let dialect = session.dialect.as_deref()?;
+                self.translated.get_or_init(|| self.translate(dialect))
+            }
+        };
+        let gets_it = except.is_none_or(|except| except != session.info.client);
+        (gets_it && !frame.is_empty()).then_some(frame)
+    }
+
+    fn translate(&self, dialect: &dyn Dialect) -> Translated {
         let make = || match &self.push {
             // These clients know no positions.
             Push::Subscribe { .. } => Bytes::new(),
@@ -151,11 +165,8 @@ impl<'a> Outgoing<'a> {
                 .filter(|it| !it.is_empty())
                 .map_or_else(Bytes::new, |it| text(&it)),
         };
-        let Translated { frame, except } = self.translated.get_or_init(|| Translated {
-            frame: take(self.shared, TRANSLATED, make),
-            except: self.message().and_then(|message| dialect.except(message)),
-        });
-        (!frame.is_empty() && *except != Some(client)).then_some(frame)
+        let except = self.message().and_then(|message| dialect.except(message));
+        Translated { frame: take(self.shared, TRANSLATED, make), except }
     }
 
     /// The frame for clients that keep the payload, and have kept that of `last`. Of all clients that get this

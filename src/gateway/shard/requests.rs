@@ -7,11 +7,13 @@ use crate::durations::Durations;
 use crate::gateway::connection::{Connection, Key};
 use crate::gateway::reads::Reads;
 use crate::gateway::refusals::Cause;
+use crate::gateway::rules::Rules;
 use crate::gateway::session::{Asked, Effects, Expects, Scene};
 use crate::gateway::stats::GatewayStats;
 use crate::mailbox::CoreSender;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
+use crate::protocol::peer::Query;
 
 /// See the module.
 #[derive(Debug)]
@@ -100,7 +102,7 @@ impl Requests {
     }
 
     /// Asks the cores something. Returns the number of their answer; `None` = they are busy.
-    pub(super) fn try_ask(
+    fn try_ask(
         &mut self,
         channel: Channel,
         options: ChannelOptions,
@@ -115,6 +117,11 @@ impl Requests {
             self.number = number;
             number
         })
+    }
+
+    /// The same for something that the owner of a channel knows.
+    pub(super) fn try_read(&mut self, channel: &Channel, query: Query, rules: &Rules) -> Option<u64> {
+        self.try_ask(channel.clone(), rules.of(channel)?.options(), Ask::Read(query))
     }
 
     fn ask_now<S>(

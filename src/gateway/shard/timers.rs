@@ -4,7 +4,6 @@ use bytes::Bytes;
 use crate::protocol::codes::Disconnect;
 
 use super::Shard;
-use super::members::Usher;
 use crate::gateway::connection::{Due, Key};
 use crate::gateway::refusals::Cause;
 use crate::gateway::socket::Socket;
@@ -32,7 +31,7 @@ impl<S: Socket> Shard<S> {
             }
         }
         if now.is_multiple_of(TICKS_PER_SECOND) {
-            Usher(self).check();
+            self.members.check(now, &mut self.requests, &self.rules);
         }
         self.lapses.renew();
         self.tell_lapsed();

@@ -50,3 +50,30 @@ async fn others_get_the_info_of_a_member_as_the_application_wrote_it() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn members_whom_a_dead_owner_could_not_tell_of_come_and_leave_once() {
+    let mut config = served();
+    config.times.ping_interval = Duration::from_secs(600);
+    run(config, async |rig| {
+        let (_, mut ann) = rig.handshake_at("/app/key-1", "", "").await;
+        let socket = event(&mut ann).await.1["socket_id"].as_str().expect("an id").to_owned();
+        let name = "app:presence-a";
+        rig.core.attend(name, "u-bo", 1, false);
+        rig.core.attend(name, "u-cleo", 2, false);
+        subscribe(&mut ann, &socket, "presence-a", Some("ann")).await;
+        let mut told = async |within: u64| {
+            let next = tokio::time::timeout(Duration::from_secs(within), event(&mut ann)).await;
+            next.ok().map(|(name, data)| format!("{} {}", &name[23..], data["user_id"]))
+        };
+        rig.core.forget(name, 1);
+        assert_eq!(told(10).await.as_deref(), Some(r#"removed "bo""#));
+        // The count stays the same.
+        rig.core.forget(name, 2);
+        rig.core.attend(name, "u-dan", 3, false);
+        assert_eq!(told(70).await.as_deref(), Some(r#"removed "cleo""#));
+        assert_eq!(told(1).await.as_deref(), Some(r#"added "dan""#));
+        assert_eq!(told(100).await, None);
+    })
+    .await;
+}

@@ -7,10 +7,10 @@ fn client(user: &str, id: u128) -> ClientInfo {
 }
 
 /// The names of users who came, and those of users who left.
-fn names(changes: &[(ClientInfo, bool)]) -> [Vec<&str>; 2] {
+fn names(changes: &[MemberChange]) -> [Vec<&str>; 2] {
     [true, false].map(|came| {
-        let wanted = changes.iter().filter(|(_, is_here)| *is_here == came);
-        wanted.map(|(info, _)| &*info.user).collect()
+        let wanted = changes.iter().filter(|change| change.is_here == came);
+        wanted.map(|change| &*change.info.user).collect()
     })
 }
 
@@ -21,6 +21,7 @@ fn a_user_comes_with_the_first_client_and_leaves_with_the_last() {
     assert_eq!([noted(1, true), noted(2, true), noted(2, true)], [true, false, false]);
     assert_eq!([noted(1, false), noted(1, false), noted(2, false)], [false, false, true]);
     assert!(!noted(2, false), "nobody is left");
+    assert_eq!(list.bytes, 0);
 }
 
 #[test]
