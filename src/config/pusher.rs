@@ -8,13 +8,14 @@ use super::secret::SecretText;
 use super::setting::{Raw, Setting, toml_lists};
 
 /// Everything that an app can have.
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "id",
     "key",
     "secret",
     "namespace",
     "client_events",
     "allowed_origins",
+    "connections_max",
     "user_prefix",
     "webhooks",
     "user_webhooks",
@@ -38,6 +39,8 @@ pub struct PusherApp {
     pub client_events: bool,
     /// Web origins that may connect; none = as `client.allowed_origins` says, and all if that is empty, too.
     pub allowed_origins: Vec<String>,
+    /// The connections that its clients may have at each node; 0 = no limit.
+    pub connections_max: u32,
     /// The beginning that ids of its users have in the cluster.
     pub user_prefix: String,
     /// The hook that gets its webhooks; none = it gets none.
@@ -128,6 +131,7 @@ impl PusherApp {
             namespace: word("namespace")?,
             client_events: field(table, "client_events")?,
             allowed_origins: field(table, "allowed_origins")?,
+            connections_max: field(table, "connections_max")?,
             user_prefix: field(table, "user_prefix")?,
             webhooks: field(table, "webhooks")?,
             user_webhooks: field(table, "user_webhooks")?,
@@ -145,6 +149,7 @@ impl PusherApp {
             ("namespace", self.namespace.show()),
             ("client_events", self.client_events.show()),
             ("allowed_origins", self.allowed_origins.show()),
+            ("connections_max", self.connections_max.show()),
             ("user_prefix", self.user_prefix.show()),
             ("webhooks", self.webhooks.show()),
             ("user_webhooks", self.user_webhooks.show()),

@@ -40,6 +40,8 @@ pub struct Introduction {
     pub app_version: Box<str>,
     /// The pages that may connect.
     pub origins: Origins,
+    /// The connections that clients with this [`Dialect::id`] may have at this node; 0 = no limit.
+    pub connections_max: u32,
     /// Set if the client may not stay. It is told so over its connection: after another answer it would come again.
     pub refused: Option<Rejection>,
 }

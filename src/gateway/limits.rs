@@ -92,6 +92,8 @@ struct Meter {
 enum Subject {
     User(Arc<str>),
     Address(IpAddr),
+    /// An app whose clients speak another protocol.
+    App(Arc<str>),
 }
 
 /// The limits of one connection, by its address and its user; see the module. Empty if nothing is limited.
@@ -103,6 +105,7 @@ struct Seats {
     meters: Arc<Meters>,
     address: Option<Arc<Meter>>,
     user: Option<Arc<Meter>>,
+    app: Option<Arc<Meter>>,
 }
 
 impl Meters {
@@ -138,10 +141,26 @@ impl Meters {
             true => Some(self.enter(Subject::Address(network(from)), address)?),
             false => None,
         };
-        Ok(Allowance(Some(Box::new(Seats { meters: self.clone(), address, user: None }))))
+        Ok(Allowance(Some(Box::new(Seats { meters: self.clone(), address, user: None, app: None }))))
     }
 
-    /// Counts a new connection of a user or address.
+    /// Counts a connection as one of an app that may have `connections_max`; 0 = no limit.
+    pub(super) fn enter_app(
+        self: &Arc<Self>,
+        allowance: &mut Allowance,
+        app: &str,
+        connections_max: u32,
+    ) -> Result<(), Over> {
+        if connections_max > 0 {
+            let quota = Quota { connections_max, ..Quota::default() };
+            let meter = self.enter(Subject::App(app.into()), &quota)?;
+            let none = || Box::new(Seats { meters: self.clone(), address: None, user: None, app: None });
+            allowance.0.get_or_insert_with(none).app = Some(meter);
+        }
+        Ok(())
+    }
+
+    /// Counts a new connection of a user, address or app.
     fn enter(&self, subject: Subject, quota: &Quota) -> Result<Arc<Meter>, Over> {
         let now = self.now();
         let meter = lock(&self.people).meter(subject, now);
@@ -182,6 +201,7 @@ impl Meters {
         let whose = match meter.subject {
             Subject::User(_) => Whose::User,
             Subject::Address(_) => Whose::Address,
+            Subject::App(_) => Whose::App,
         };
         self.refuse(Over { whose, what, max }, &meter.subject)
     }
@@ -245,6 +265,7 @@ impl fmt::Display for Subject {
         match self {
             Self::User(user) => write!(f, "user {user}"),
             Self::Address(address) => write!(f, "address {address}"),
+            Self::App(app) => write!(f, "app {app}"),
         }
     }
 }
@@ -271,11 +292,7 @@ impl Allowance {
     pub fn request(&self, method: &Method<'_>) -> Result<(), Over> {
         let Some(seats) = &self.0 else { return Ok(()) };
         let channel = match method {
-            Method::Publish(publish) => {
-                let per_second = |quota: &Quota| quota.publications_per_second;
-                seats.take(What::Publications, |flow| &flow.publications, per_second)?;
-                return seats.meters.take_in_namespace(&publish.channel, true);
-            }
+            Method::Publish(publish) => return self.publication(&publish.channel),
             Method::Subscribe(subscribe) => &subscribe.channel,
             Method::Presence(presence) | Method::PresenceStats(presence) => &presence.channel,
             Method::History(history) => &history.channel,
@@ -283,6 +300,14 @@ impl Allowance {
             _ => return Ok(()),
         };
         seats.meters.take_in_namespace(channel, false)
+    }
+
+    /// Counts a publication.
+    pub fn publication(&self, channel: &str) -> Result<(), Over> {
+        let Some(seats) = &self.0 else { return Ok(()) };
+        let per_second = |quota: &Quota| quota.publications_per_second;
+        seats.take(What::Publications, |flow| &flow.publications, per_second)?;
+        seats.meters.take_in_namespace(channel, true)
     }
 
     /// Counts a subscription that a client asks for without a command of its own.
@@ -312,7 +337,7 @@ impl Seats {
 
 impl Drop for Seats {
     fn drop(&mut self) {
-        for meter in [self.address.take(), self.user.take()].into_iter().flatten() {
+        for meter in [self.address.take(), self.user.take(), self.app.take()].into_iter().flatten() {
             self.meters.leave(meter);
         }
     }

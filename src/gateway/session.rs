@@ -50,7 +50,6 @@ mod wishes;
 
 use assignments::Assignments;
 use connect::Connecting;
-pub(super) use dialect::Interpreter;
 pub(super) use effects::{Asked, Effects, Expects, Joined};
 pub(super) use frames::frames;
 pub(super) use hooks::{Inquiry, Matter};

@@ -31,6 +31,8 @@ pub struct App {
     /// Whether its namespace keeps publications.
     pub(super) has_history: bool,
     pub(super) origins: Origins,
+    /// Its connections at this node; 0 = no limit.
+    pub(super) connections_max: u32,
     /// Takes events for its webhooks, if it has any.
     reports: Option<Reports>,
 }
@@ -74,6 +76,7 @@ impl App {
             has_members: options.is_some_and(|it| it.presence && it.join_leave),
             has_history: options.is_some_and(|it| it.options().is_stream()),
             origins,
+            connections_max: app.connections_max,
             reports: None,
         }
     }
@@ -173,6 +176,7 @@ pub(super) mod tests {
             namespace: "app".to_owned(),
             client_events: true,
             allowed_origins: Vec::new(),
+            connections_max: 0,
             user_prefix: "u-".to_owned(),
             webhooks: HookName::default(),
             user_webhooks: HookName::default(),

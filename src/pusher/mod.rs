@@ -81,6 +81,7 @@ impl Reception for Apps {
             app_name: format!("pusher {}", library.client).trim_end().into(),
             app_version: library.version.into(),
             origins: app.map_or(Origins::Any, |app| app.origins.clone()),
+            connections_max: app.map_or(0, |app| app.connections_max),
             refused,
         }
     }

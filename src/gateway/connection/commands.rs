@@ -7,7 +7,7 @@ use crate::gateway::later::{LATER_BYTES_MAX, append};
 use crate::gateway::limits::Over;
 use crate::gateway::reads::ANSWER_BYTES_MAX;
 use crate::gateway::refusals::Cause;
-use crate::gateway::session::{Effects, Interpreter, Scene};
+use crate::gateway::session::{Effects, Scene};
 use crate::gateway::wheel::{TICKS_PER_SECOND, Wheel};
 use crate::protocol::client::{Commands, Format, binary_commands, commands};
 use crate::protocol::codes::Disconnect;
@@ -85,7 +85,7 @@ impl<S> Connection<S> {
             }
             if self.session.dialect.is_some() {
                 let message = str::from_utf8(command_bytes).unwrap_or_default();
-                Interpreter::new(&mut self.session, scene, effects).hear(message);
+                self.session.hear(message, scene, effects);
                 continue;
             }
             let bytes = command_bytes.len();

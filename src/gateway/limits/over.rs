@@ -18,6 +18,7 @@ pub struct Over {
 pub(super) enum Whose {
     User,
     Address,
+    App,
     Namespace,
     Node,
 }
@@ -39,6 +40,7 @@ impl Over {
             (Whose::Address, What::Connections) => Cause::AddressConnections,
             (Whose::User, _) => Cause::UserRate,
             (Whose::Address, _) => Cause::AddressRate,
+            (Whose::App, _) => Cause::Connections,
             (Whose::Namespace, _) => Cause::NamespaceRate,
             (Whose::Node, _) => Cause::Busy,
         }
@@ -58,6 +60,7 @@ impl Over {
         let (whose, table) = match self.whose {
             Whose::User => ("this user", "per_user."),
             Whose::Address => ("this address", "per_address."),
+            Whose::App => ("this app", "pusher.apps."),
             Whose::Namespace => ("this namespace", ""),
             Whose::Node => ("this node", "client."),
         };

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use super::refusal::{Code, Refusal, closing};
 use super::requester::Since;
 use super::subscribe::AskedBy;
-use super::{Inquiry, Kind, Wishes};
+use super::{Inquiry, Kind, Scene, Wishes};
 use crate::delivery::event::Ask;
 use crate::gateway::connection::Connection;
-use crate::gateway::dialect::Dialect;
+use crate::gateway::dialect::{Dialect, Rejection};
 use crate::gateway::wire::Wire;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::client::{Content, PublicationFields, Push, Reply};
@@ -168,6 +168,12 @@ impl Effects {
             let publication = PublicationFields { content, ..PublicationFields::from(publication) };
             self.push(&Push::Publication { channel, publication });
         }
+    }
+
+    /// Ends the connection of a client that speaks a dialect, and tells the operator why.
+    pub(super) fn reject(&mut self, Rejection { cause, end }: Rejection, user: &str, scene: Scene<'_>) {
+        scene.rules.refusals.note_of(user, cause, &end.reason);
+        self.close_with = Some((end.code, end.reason));
     }
 
     /// Answers a command with its refusal. A client that gets no answers is closed.

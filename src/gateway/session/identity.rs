@@ -3,11 +3,10 @@ use bytes::Bytes;
 
 use crate::hooks::{Backend, Question};
 use crate::protocol::client::command::ConnectRequest;
-use crate::protocol::codes::{Disconnect, ErrorCode};
+use crate::protocol::codes::ErrorCode;
 
 use super::hooks::{SILENT, Told, understood};
 use super::{Effects, Refusal, Scene, Session};
-use crate::gateway::refusals::Cause;
 use crate::gateway::token::granted::{Connected, connected};
 
 impl Session {
@@ -41,11 +40,7 @@ impl Session {
                 Connected { claims, data: Bytes::new() }
             }
         };
-        let (bytes, most) = (claims.user.len(), scene.rules.bounds.user_bytes_max);
-        if bytes > most as usize {
-            let why = format!("the user id has {bytes} bytes; at most {most} are allowed");
-            return Err(Refusal::of(Disconnect::InvalidToken, why, Cause::TokenClaim));
-        }
+        scene.must_fit(&claims.user)?;
         scene.must_have_memory(claims.bytes())?;
         Ok(Some(Connected { claims: claims.kept(&scene.rules.memory), data }))
     }

@@ -145,7 +145,23 @@ pub(super) fn switched_off(
     Refusal::because(code, why)
 }
 
+/// The refusal of something about which a backend would have to decide for a client of another protocol.
+pub(super) fn unasked(hook: &str) -> Refusal {
+    let why = format!("its {hook} isn't asked for clients of other protocols");
+    Refusal::because(ErrorCode::PermissionDenied, why)
+}
+
 impl Scene<'_> {
+    /// Refuses a user id that is too long.
+    pub(super) fn must_fit(self, user: &str) -> Result<(), Refusal> {
+        let (bytes, most) = (user.len(), self.rules.bounds.user_bytes_max);
+        if bytes <= most as usize {
+            return Ok(());
+        }
+        let why = format!("the user id has {bytes} bytes; at most {most} are allowed");
+        Err(Refusal::of(Disconnect::InvalidToken, why, Cause::TokenClaim))
+    }
+
     /// Refuses what would make the node keep so many more bytes for a client than it has room for.
     pub(super) fn must_have_memory(self, bytes: usize) -> Result<(), Refusal> {
         if self.rules.memory.has_room_for_client(bytes) {

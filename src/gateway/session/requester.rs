@@ -1,4 +1,7 @@
-//! Checks the rights of a client in a channel, and makes its requests for presence and history.
+//! Checks the rights of a client in a channel, and makes its requests for presence and history, and the publications of a
+//! client that speaks a dialect.
+use std::sync::Arc;
+
 use crate::config::channels::Namespace;
 use crate::config::rights::{Applicant, Denied, Right};
 use crate::delivery::event::{Ask, History, Reply as CoreReply};
@@ -6,17 +9,21 @@ use crate::protocol::channel::Channel;
 use crate::protocol::client::command::{ChannelRequest, HistoryRequest};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Position;
+use crate::protocol::message::{ClientInfo, Message};
+use crate::protocol::payload;
 use crate::protocol::peer::{Answer, Query};
 
+use super::refusal::{unasked, unreadable};
 use super::subscribe::refusal;
 use super::{
     Asked, Expects, Refusal, Scene, Session, Subscriptions, channel, namespace, switched_off,
 };
+use crate::gateway::dialect::{Dialect, Utterance};
 use crate::gateway::rules::HISTORY_BYTES_MAX;
 
 /// See the module.
 pub(super) struct Requester<'a> {
-    user: &'a str,
+    client: &'a ClientInfo,
     subscriptions: &'a Subscriptions,
     scene: Scene<'a>,
 }
@@ -33,7 +40,7 @@ pub(in crate::gateway) struct Since {
 
 impl Session {
     pub(super) fn requester<'a>(&'a self, scene: Scene<'a>) -> Requester<'a> {
-        Requester { user: &self.info.user, subscriptions: &self.subscriptions, scene }
+        Requester { client: &self.info, subscriptions: &self.subscriptions, scene }
     }
 }
 
@@ -46,12 +53,42 @@ impl Requester<'_> {
         namespace: &Namespace,
     ) -> Result<(), Refusal> {
         let subscribed = self.subscriptions.is_subscriber(channel);
-        let client = Applicant { user: self.user, subscribed };
+        let client = Applicant { user: &self.client.user, subscribed };
         let code = ErrorCode::PermissionDenied;
         namespace.permits(right, channel, client).map_err(|denied| match denied {
             Denied::Unset(option) => switched_off(code, channel, option, self.scene),
             Denied::Never(why) => Refusal::because(code, why),
         })
+    }
+
+    /// Publishes to the other subscribers of a channel, which keeps nothing of it.
+    pub(super) fn utter(
+        &self,
+        Utterance { channel, data, tags }: Utterance,
+        dialect: &dyn Dialect,
+    ) -> Result<Asked, Refusal> {
+        let Self { client, subscriptions, scene } = *self;
+        let namespace = namespace(&channel, scene)?;
+        if !subscriptions.is_subscriber(&channel) {
+            let why = "only subscribers may publish to a channel";
+            return Err(Refusal::because(ErrorCode::PermissionDenied, why));
+        }
+        if scene.rules.hooks.of(&namespace.publish_hook).is_some() {
+            return Err(unasked("publish_hook"));
+        }
+        let (bytes, most) = (data.len(), scene.rules.bounds.message_bytes());
+        if bytes > most {
+            let why = format!("the data has {bytes} bytes; at most {most} are allowed");
+            return Err(Refusal::because(ErrorCode::LimitExceeded, why));
+        }
+        payload::check(str::from_utf8(&data).unwrap_or_default()).map_err(unreadable)?;
+        let info = Some(subscriptions.info_in(&channel, client));
+        let mut message = Arc::new(Message { data, info, tags, time_ms: scene.unix_ms });
+        let span = scene.rules.tracer.publish(None, &channel);
+        span.iter().for_each(|span| span.mark(&mut message));
+        dialect.note_publication(&channel, &message);
+        let expects = Some(Expects::Publish { id: 0, since_us: scene.unix_us, span });
+        Ok(Asked { channel, options: namespace.options(), ask: Ask::Fanout(message), expects })
     }
 
     /// Asks who else is subscribed to a channel, or how many are.

@@ -8,7 +8,7 @@ use crate::tasks;
 use super::{Accepted, Shard, Shared, Transport, WeakShard};
 use crate::gateway::connection::{Connection, Key};
 use crate::gateway::refusals::Cause;
-use crate::gateway::session::{Effects, Interpreter};
+use crate::gateway::session::Effects;
 use crate::gateway::socket::Socket;
 use crate::gateway::wire::{Wire, connect_command};
 use crate::gateway::ws::{self, Flow, Incoming};
@@ -54,7 +54,7 @@ impl<S: Socket> Shard<S> {
         self.stats.connections_opened.add(1);
         if let Some(introduction) = introduction {
             self.session(key, |session, scene, effects| {
-                Interpreter::new(session, scene, effects).meet(*introduction);
+                session.meet(*introduction, scene, effects);
             });
         }
         if !commands.is_empty() {

@@ -80,3 +80,41 @@ async fn lists_of_members_count_as_memory_until_nobody_needs_them() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_app_that_is_full_takes_nothing_from_others() {
+    let (mut config, mut small, mut other) = (served(), app(), app());
+    (small.connections_max, other.connections_max, other.key) = (2, 1, "key-2".to_owned());
+    config.reception = Apps::new([small, other].into_iter()).map(|apps| apps as _);
+    run(config, async |rig| {
+        let (first, _second) = (connect(&rig).await, connect(&rig).await);
+        let (_, mut third) = rig.handshake_at("/app/key-1", "", "").await;
+        let (name, data) = event(&mut third).await;
+        assert_eq!((&*name, &data["code"]), ("pusher:error", &json!(4004)));
+        assert!(data["message"].to_string().contains("connections_max"), "{data}");
+        let (_, mut other) = rig.handshake_at("/app/key-2", "", "").await;
+        assert_eq!(event(&mut other).await.0, "pusher:connection_established");
+        drop(first);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        connect(&rig).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_have_the_limits_of_their_user() {
+    let mut config = served();
+    config.quotas.user.connections_max = 1;
+    run(config, async |rig| {
+        let (mut first, socket) = connect(&rig).await;
+        for channel in ["presence-a", "presence-b"] {
+            assert_eq!(subscribe(&mut first, &socket, channel, Some("ann")).await.0, SUBSCRIBED);
+        }
+        let (mut second, socket) = connect(&rig).await;
+        let (_, refused) = subscribe(&mut second, &socket, "presence-a", Some("ann")).await;
+        assert_eq!(refused["code"], 4004);
+        let (mut bo, socket) = connect(&rig).await;
+        assert_eq!(subscribe(&mut bo, &socket, "presence-a", Some("bo")).await.0, SUBSCRIBED);
+    })
+    .await;
+}
