@@ -23,6 +23,7 @@ use self::variables::is_variable;
 mod addresses;
 mod api_key;
 mod consumers;
+mod dotenv;
 mod draft;
 mod hooks;
 mod inside;

@@ -7,19 +7,37 @@ use toml::Table;
 
 use super::Schema;
 use super::draft::Draft;
-use super::json;
-use super::variables::{ProcessVariables, values};
+use super::variables::ProcessVariables;
+use super::{dotenv, json};
 use orbweb_reading::text::read_text;
 
 /// The namespace of an app that is alone.
 const NAMESPACE: &str = "app";
-/// The beginnings of the names of variables, with the servers that read them. The first that is set counts.
+/// The beginnings of the names of variables, with the servers that read them. That of Laravel's driver counts, or
+/// else the first that is set.
 const PREFIXES: [(&str, &str); 3] =
     [("REVERB_APP_", "Reverb"), ("PUSHER_APP_", "Pusher"), ("SOKETI_DEFAULT_APP_", "soketi")];
 /// The apps in the file of soketi.
 const APPS: &str = "appManager.array.apps";
 const WEBHOOKS: &str =
     "an app has one address for webhooks, which gets those of all kinds: the first was taken";
+const MESSAGE_MAX: &str = "message_max";
+/// Bytes that a message may have here unless the configuration says more.
+const MESSAGE_BYTES: i64 = 64 * 1024;
+const RATES: &str = "limit clients by `commands_per_second` and `publications_per_second` of the app's namespace";
+/// Variables of Reverb that have no equal, with what to do.
+const REVERB_LACKS: [(&str, &str); 3] = [
+    ("REVERB_SERVER_PATH", "paths have no prefix here: let a proxy take it off, or remove it from the application"),
+    ("REVERB_SCALING_ENABLED", "nodes work together without Redis: give all the same secret, and let them join each other"),
+    ("REVERB_APP_RATE_LIMITING_ENABLED", RATES),
+];
+/// The same for the fields of an app of soketi.
+const SOKETI_LACKS: [(&str, &str); 4] = [
+    ("maxClientEventsPerSecond", RATES),
+    ("maxBackendEventsPerSecond", "requests of services have no limit a second"),
+    ("maxReadRequestsPerSecond", "requests of services have no limit a second"),
+    ("enableUserAuthentication", "clients that don't sign in stay connected"),
+];
 
 /// The settings of such a file; `None` if it is another one, or can't be read.
 pub(super) fn import(path: &Path, schema: &'static dyn Schema) -> Option<Draft> {
@@ -27,7 +45,7 @@ pub(super) fn import(path: &Path, schema: &'static dyn Schema) -> Option<Draft> 
     if text.trim_start().starts_with('{') {
         return of_soketi(&json::parse(&text).ok()?, schema);
     }
-    values(&text).and_then(|all| of_variables(&all, schema))
+    of_variables(&dotenv::read(&text), schema)
 }
 
 fn of_variables(all: &ProcessVariables, schema: &'static dyn Schema) -> Option<Draft> {
@@ -38,7 +56,10 @@ fn of_variables(all: &ProcessVariables, schema: &'static dyn Schema) -> Option<D
     let is_set = |(prefix, _): &&(&str, &str)| {
         all.get(&format!("{prefix}KEY")).is_some_and(|key| !key.is_empty())
     };
-    let (prefix, server) = PREFIXES.iter().find(is_set)?;
+    let driver = all.get("BROADCAST_CONNECTION").or(all.get("BROADCAST_DRIVER"));
+    let is_chosen = |(_, server): &&(&str, &str)| driver.is_some_and(|it| it.eq_ignore_ascii_case(server));
+    let mut set = PREFIXES.iter().filter(is_set);
+    let (prefix, server) = set.clone().find(is_chosen).or_else(|| set.next())?;
     let mut draft = Draft::new((*server).to_owned(), schema);
     let mut app = Table::new();
     for field in ["id", "key", "secret"] {
@@ -47,13 +68,44 @@ fn of_variables(all: &ProcessVariables, schema: &'static dyn Schema) -> Option<D
         app.insert(field.to_owned(), value.into());
     }
     // Whispers work there unless somebody has switched them off.
-    app.insert("client_events".to_owned(), true.into());
+    let from = all.get(&format!("{prefix}ACCEPT_CLIENT_EVENTS_FROM"));
+    let whispers = from.is_none_or(|from| from == "all" || from == "members");
+    app.insert("client_events".to_owned(), whispers.into());
+    let most = all.get(&format!("{prefix}MAX_CONNECTIONS")).and_then(|most| most.parse().ok());
+    limit_connections(&mut app, most);
+    if *server == "Reverb" {
+        of_reverb(all, &mut draft);
+    }
+    add(&mut draft, vec![app], &format!("{prefix}KEY"));
+    Some(draft)
+}
+
+/// Takes the variables of Reverb that aren't fields of an app here.
+fn of_reverb(all: &ProcessVariables, draft: &mut Draft) {
+    let number = |name: &str| all.get(name)?.parse::<i64>().ok();
     if let Some(port) = all.get("REVERB_SERVER_PORT") {
         let host = all.get("REVERB_SERVER_HOST").map_or("0.0.0.0", String::as_str);
         draft.set("listen", format!("{host}:{port}").into(), "REVERB_SERVER_PORT");
     }
-    add(&mut draft, vec![app], &format!("{prefix}KEY"));
-    Some(draft)
+    if let Some(seconds) = number("REVERB_APP_PING_INTERVAL") {
+        draft.set("client.ping_interval", format!("{seconds}s").into(), "REVERB_APP_PING_INTERVAL");
+    }
+    for name in ["REVERB_APP_MAX_MESSAGE_SIZE", "REVERB_MAX_REQUEST_SIZE"] {
+        let taken = draft.assignments.get(MESSAGE_MAX).and_then(|it| it.value.as_integer());
+        if let Some(bytes) = number(name).filter(|bytes| *bytes > taken.unwrap_or(MESSAGE_BYTES)) {
+            draft.set(MESSAGE_MAX, bytes.into(), name);
+        }
+    }
+    for (name, why) in REVERB_LACKS {
+        if all.get(name).is_some_and(|value| !["", "false", "null", "0"].contains(&&**value)) {
+            draft.lose(name, why);
+        }
+    }
+}
+
+/// Both servers take numbers below 1 for no limit.
+fn limit_connections(app: &mut Table, most: Option<i64>) {
+    app.extend(most.filter(|most| *most > 0).map(|most| ("connections_max".to_owned(), most.into())));
 }
 
 fn of_soketi(file: &Value, schema: &'static dyn Schema) -> Option<Draft> {
@@ -65,10 +117,21 @@ fn of_soketi(file: &Value, schema: &'static dyn Schema) -> Option<Draft> {
     }
     let (mut apps, mut hooks) = (Vec::new(), Vec::new());
     for given in given {
+        if given["enabled"] == false {
+            draft.note("enabled", "apps that are switched off were left out", false);
+            continue;
+        }
         let mut app = Table::new();
         for field in ["id", "key", "secret"] {
-            let value = given.get(field).and_then(Value::as_str).unwrap_or_default();
+            let number = given[field].as_u64().map(|number| number.to_string());
+            let value = number.as_deref().or(given[field].as_str()).unwrap_or_default();
             app.insert(field.to_owned(), value.into());
+        }
+        limit_connections(&mut app, given["maxConnections"].as_i64());
+        for (name, why) in SOKETI_LACKS {
+            if given[name] == true || given[name].as_i64().is_some_and(|most| most > 0) {
+                draft.lose(name, why);
+            }
         }
         let events = given.get("enableClientMessages").and_then(Value::as_bool);
         app.insert("client_events".to_owned(), events.unwrap_or_default().into());
