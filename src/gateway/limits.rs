@@ -141,7 +141,12 @@ impl Meters {
             true => Some(self.enter(Subject::Address(network(from)), address)?),
             false => None,
         };
-        Ok(Allowance(Some(Box::new(Seats { meters: self.clone(), address, user: None, app: None }))))
+        Ok(Allowance(Some(Box::new(Seats {
+            meters: self.clone(),
+            address,
+            user: None,
+            app: None,
+        }))))
     }
 
     /// Counts a connection as one of an app that may have `connections_max`; 0 = no limit.
@@ -154,7 +159,8 @@ impl Meters {
         if connections_max > 0 {
             let quota = Quota { connections_max, ..Quota::default() };
             let meter = self.enter(Subject::App(app.into()), &quota)?;
-            let none = || Box::new(Seats { meters: self.clone(), address: None, user: None, app: None });
+            let none =
+                || Box::new(Seats { meters: self.clone(), address: None, user: None, app: None });
             allowance.0.get_or_insert_with(none).app = Some(meter);
         }
         Ok(())
@@ -337,7 +343,8 @@ impl Seats {
 
 impl Drop for Seats {
     fn drop(&mut self) {
-        for meter in [self.address.take(), self.user.take(), self.app.take()].into_iter().flatten() {
+        for meter in [self.address.take(), self.user.take(), self.app.take()].into_iter().flatten()
+        {
             self.meters.leave(meter);
         }
     }

@@ -2,7 +2,7 @@
 mod changes;
 mod choosy;
 mod event_source;
-mod fake;
+pub(crate) mod fake;
 mod feeds;
 mod formats;
 mod heads;

@@ -194,9 +194,8 @@ impl SignedService {
             return Err(bad(format!("an event needs 1 to {CHANNELS_MAX} channels")));
         }
         let (name, length) = (&*event.name, event.name.len());
-        if !(1..=EVENT_BYTES_MAX).contains(&length)
-            || name.starts_with("pusher") && name.contains(':')
-        {
+        let is_reserved = name.starts_with("pusher:") || name.starts_with("pusher_internal:");
+        if !(1..=EVENT_BYTES_MAX).contains(&length) || is_reserved {
             return Err(bad(format!(
                 "the name of an event has 1 to {EVENT_BYTES_MAX} bytes, and doesn't begin with pusher:"
             )));

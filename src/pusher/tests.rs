@@ -198,7 +198,8 @@ async fn a_cache_channel_begins_with_its_last_event_though_its_owner_was_not_rea
                     while rig.core.unanswered() == 0 {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                     }
-                    rig.core.refuse_subscribes((question == failing).then_some(ErrorCode::Internal));
+                    rig.core
+                        .refuse_subscribes((question == failing).then_some(ErrorCode::Internal));
                     rig.core.answer_late();
                 }
                 rig.core.refuse_subscribes(None);

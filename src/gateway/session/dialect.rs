@@ -21,7 +21,8 @@ impl Session {
         scene: Scene<'_>,
         effects: &mut Effects,
     ) {
-        let Introduction { dialect, app_name, app_version, refused, connections_max, .. } = introduction;
+        let Introduction { dialect, app_name, app_version, refused, connections_max, .. } =
+            introduction;
         if let Some(rejection) = refused {
             return effects.reject(rejection, "", scene);
         }
@@ -40,7 +41,12 @@ impl Session {
     }
 
     /// Does what a message of such a client asks for.
-    pub(in crate::gateway) fn hear(&mut self, message: &str, scene: Scene<'_>, effects: &mut Effects) {
+    pub(in crate::gateway) fn hear(
+        &mut self,
+        message: &str,
+        scene: Scene<'_>,
+        effects: &mut Effects,
+    ) {
         let Some(dialect) = self.dialect.clone() else { return };
         let mut wanted = None;
         let done = match dialect.read(message, &self.info) {
@@ -108,7 +114,12 @@ impl Session {
     }
 
     /// Makes the client one of this user's. From then on it gets what is sent to the user.
-    fn sign_in(&mut self, user: Arc<str>, scene: Scene<'_>, effects: &mut Effects) -> Result<(), Refusal> {
+    fn sign_in(
+        &mut self,
+        user: Arc<str>,
+        scene: Scene<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Refusal> {
         if self.info.user == user {
             return Ok(());
         }

@@ -171,7 +171,12 @@ impl Effects {
     }
 
     /// Ends the connection of a client that speaks a dialect, and tells the operator why.
-    pub(super) fn reject(&mut self, Rejection { cause, end }: Rejection, user: &str, scene: Scene<'_>) {
+    pub(super) fn reject(
+        &mut self,
+        Rejection { cause, end }: Rejection,
+        user: &str,
+        scene: Scene<'_>,
+    ) {
         scene.rules.refusals.note_of(user, cause, &end.reason);
         self.close_with = Some((end.code, end.reason));
     }

@@ -1,6 +1,4 @@
 //! Fan-out: hands a delivery to all local subscribers of its channel.
-use bytes::Bytes;
-
 use crate::delivery::event::{Ask, DeliveryBody};
 use crate::gateway::backlog::Mark;
 use crate::mailbox::Handed;
@@ -70,7 +68,9 @@ impl<S: Socket> Shard<S> {
             }
             // Subscriptions of the user's connections begin and end, so that they match the user's record.
             DeliveryBody::Subscriptions(channels) => {
-                for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true) {
+                for key in
+                    self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true)
+                {
                     self.session(key, |it, scene, effects| {
                         it.follow_record(channels, scene, effects);
                     });
@@ -78,14 +78,20 @@ impl<S: Socket> Shard<S> {
             }
             // Closes the user's connections whose tokens are revoked.
             DeliveryBody::Revoked(revoked) => {
-                for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true) {
+                for key in
+                    self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true)
+                {
                     self.session(key, |it, scene, effects| it.heed(revoked, scene, effects));
                 }
             }
             // The cores wait for the answer to an order, even if the connections have just gone.
             DeliveryBody::Order { of, selection, act } => self.obey(channel, *of, selection, act),
             DeliveryBody::Lost => {
-                for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |kind| kind == Kind::ServerSide) {
+                for key in
+                    self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |kind| {
+                        kind == Kind::ServerSide
+                    })
+                {
                     self.close(key, Disconnect::InsufficientState, "");
                 }
                 self.lapse(channel, |kind| kind != Kind::ServerSide);

@@ -102,12 +102,7 @@ impl Requests {
     }
 
     /// Asks the cores something. Returns the number of their answer; `None` = they are busy.
-    fn try_ask(
-        &mut self,
-        channel: Channel,
-        options: ChannelOptions,
-        ask: Ask,
-    ) -> Option<u64> {
+    fn try_ask(&mut self, channel: Channel, options: ChannelOptions, ask: Ask) -> Option<u64> {
         self.tell_rest();
         let number = self.number + 1;
         let id = RequestId { shard: self.shard, number };
@@ -120,7 +115,12 @@ impl Requests {
     }
 
     /// The same for something that the owner of a channel knows.
-    pub(super) fn try_read(&mut self, channel: &Channel, query: Query, rules: &Rules) -> Option<u64> {
+    pub(super) fn try_read(
+        &mut self,
+        channel: &Channel,
+        query: Query,
+        rules: &Rules,
+    ) -> Option<u64> {
         self.try_ask(channel.clone(), rules.of(channel)?.options(), Ask::Read(query))
     }
 

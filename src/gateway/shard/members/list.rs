@@ -86,7 +86,8 @@ impl MemberList {
         }
         let left = before.values().filter(|it| !self.users.contains_key(&it.info.user));
         let came = self.users.values().filter(|it| !before.contains_key(&it.info.user));
-        let change = |is_here| move |it: &PresentUser| MemberChange { info: it.info.clone(), is_here };
+        let change =
+            |is_here| move |it: &PresentUser| MemberChange { info: it.info.clone(), is_here };
         left.map(change(false)).chain(came.map(change(true))).collect()
     }
 
