@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import hmac
 import json
+import pathlib
+import tomllib
 from collections.abc import AsyncIterator, Callable
 
 import aiohttp
@@ -11,10 +13,10 @@ import pysher
 import pytest
 import yarl
 from aiohttp import web
-from harness import Raw, cluster, connect, eventually, token
+from harness import API_KEY, Raw, cluster, connect, eventually, token
 from harness.backend import Backend
 from harness.events import Events
-from harness.node import Node
+from harness.node import Node, orbweb
 from harness.pusher import APP, CONFIG, Page, page, signed
 
 import pusher
@@ -199,16 +201,104 @@ async def test_webman_has_its_own_names_and_two_addresses() -> None:
 
 
 async def test_old_and_new_pages_share_a_room() -> None:
-    """Pages with a Centrifuge SDK get plain payloads in the channels of an app."""
-    async with cluster(2, more=CONFIG) as c, page(c[0], "ann") as old:
-        await joined(old, "news")
-        new = await connect("js", c[1], token=token("bo", subs={"shop:news": {}}))
-        async with new:
-            await asyncio.to_thread(service(c[1]).trigger, "news", "made", {"n": 1})
-            assert (await new.events.next("publication"))["data"] == {"n": 1}
-            await c[1].call("publish", channel="shop:news", data={"n": 2})
-            heard = await old.events.count(2, "event")
-            assert [(event["name"], event["data"]["n"]) for event in heard] == [("made", 1), ("message", 2)]
+    """Pages with a Centrifuge SDK get plain payloads in the channels of an app, and what they missed: the way up."""
+    config = CONFIG.replace("history_size = 1", "history_size = 100\nrecovery = true")
+    name, event = "shop:private-orders.1", "App\\Events\\OrderShipped"
+    async with cluster(3, peers=True, more=config) as c:
+        home = c.named(await c[0].owner(name))
+        away = next(node for node in c if node is not home)
+        async with page(home, "ann") as old, await connect("js", away, token=token("bo")) as new:
+            await joined(old, "private-orders.1")
+            await new.subscribe(name, token=token("bo", channel=name))
+            await asyncio.to_thread(service(away).trigger, "private-orders.1", event, {"n": 1})
+            heard = await new.events.next("publication")
+            assert (heard["data"], heard["tags"]) == ({"n": 1}, {"event": event})
+            await old.publish("private-orders.1", {"typing": True})
+            assert (await new.events.next("publication"))["data"] == {"typing": True}
+            away.kill()
+            await home.publish_until_acknowledged(name, {"n": 2})
+            await asyncio.to_thread(service(home).trigger, "private-orders.1", event, {"n": 3})
+            heard = await old.events.count(3, "event")
+            assert [(it["name"], it["data"]["n"]) for it in heard] == [(event, 1), ("message", 2), (event, 3)]
+            await away.start()
+            assert [(await new.events.next("publication", within=30))["data"]["n"] for _ in range(2)] == [2, 3]
+
+
+async def test_operators_see_these_clients_as_all_others() -> None:
+    """`find` and `top` are what the admin page shows."""
+    config = CONFIG.replace("client_events = true", 'user_prefix = "shop-"')
+    async with cluster(2, more=config) as c, page(c[0], "7") as ann, page(c[1], "8") as bo:
+        for client in (ann, bo):
+            await joined(client, "presence-a")
+        await ann.sign_in()
+        await asyncio.wait_for(signed_in(c[1], "shop-7"), 5)
+        await asyncio.to_thread(service(c[1]).trigger, "presence-a", "made", {"n": 1})
+        await ann.events.next("event", name="made")
+        words = ("top", "--node", c[0].http, "--once", "--json")
+        top = json.loads((await asyncio.to_thread(orbweb, *words, env={"ORBWEB_API_KEY": API_KEY})).stdout)
+        assert top["top"]["rooms"] == [{"channel": "shop:presence-a", "clients": 2}]
+        found = json.dumps(await c[0].call("find", name="shop:presence-a"))
+        assert '"shop-7"' in found and '"shop-8"' in found, found
+        (described,) = (await c[1].call("connections", user="shop-7"))["connections"].values()
+        assert (described["protocol"], described["app_name"]) == ("pusher", "pusher js")
+        assert await c[0].counter("orbweb_gateway_connections") == 1
+        assert await c[0].counter("orbweb_gateway_deliveries_total") >= 1
+        assert await c[1].counter("orbweb_api_calls_total", method="broadcast", code="0", key="pusher") == 1
+
+
+async def test_two_apps_share_nothing() -> None:
+    other = CONFIG.replace("shop", "blog").replace('"1"', '"2"').replace("-1", "-2")
+    apps = [it.replace("client_events = true", f'user_prefix = "{n}-"') for n, it in enumerate((CONFIG, other))]
+    async with cluster(1, more="".join(apps)) as c, page(c[0], "7") as ann:
+        blog = pusher.Pusher("2", "key-2", "secret-2", ssl=False, host=c[0].host, port=c[0].port)
+        await joined(ann, "presence-a")
+        await ann.sign_in()
+        await asyncio.wait_for(signed_in(c[0], "0-7"), 5)
+        assert await asyncio.to_thread(blog.channels_info) == {"channels": {}}
+        assert await asyncio.to_thread(blog.users_info, "presence-a") == {"users": []}
+        await asyncio.to_thread(blog.trigger, "presence-a", "other", {})
+        await asyncio.to_thread(blog.send_to_user, "7", "hello", {})
+        await asyncio.to_thread(blog.terminate_user_connections, "7")
+        await asyncio.to_thread(service(c[0]).trigger, "presence-a", "own", {})
+        assert (await ann.events.next("event"))["name"] == "own"
+        assert not ann.events.seen("refused")
+
+
+async def test_the_library_for_node_sends_what_only_pages_can_read() -> None:
+    async with cluster(2, more=CONFIG) as c, page(c[0], "7") as ann:
+        await joined(ann, "private-encrypted-a")
+        await ann.trigger(c[1], "private-encrypted-a", "secret", {"pin": 4711})
+        assert (await ann.events.next("event", name="secret"))["data"] == {"pin": 4711}
+        (kept,) = (await c[0].call("history", channel="shop:private-encrypted-a", limit=1))["publications"]
+        assert set(kept["data"]) == {"nonce", "ciphertext"}
+
+
+def test_the_files_of_reverb_and_soketi_are_taken_over(tmp_path: pathlib.Path) -> None:
+    def imported(name: str, text: str) -> tuple[dict, str]:
+        old, new = tmp_path / name, tmp_path / f"{name}.toml"
+        old.write_text(text)
+        done = orbweb("config", "import", old, new, check=False)
+        return tomllib.loads(new.read_text()), done.stdout + done.stderr
+
+    config, told = imported(
+        ".env",
+        'APP_NAME=shop\nPASSPORT_KEY="-----BEGIN\nab/c\n-----END"\nBROADCAST_CONNECTION=reverb\nPUSHER_APP_KEY=old\n'
+        'REVERB_APP_ID=1 # the shop\nREVERB_APP_KEY="${APP_NAME}-key"\nREVERB_APP_SECRET=s\n'
+        "REVERB_APP_MAX_CONNECTIONS=500\nREVERB_APP_ACCEPT_CLIENT_EVENTS_FROM=none\nREVERB_APP_PING_INTERVAL=60\n"
+        "REVERB_APP_MAX_MESSAGE_SIZE=100000\nREVERB_SERVER_PATH=/ws\nREVERB_SCALING_ENABLED=false\n",
+    )
+    app = {"id": "1", "key": "shop-key", "secret": "s", "namespace": "app"}
+    assert config["pusher"]["apps"] == [app | {"client_events": False, "connections_max": 500}]
+    assert (config["message_max"], config["client"]["ping_interval"]) == (100_000, "60s")
+    assert "REVERB_SERVER_PATH" in told and "REVERB_SCALING_ENABLED" not in told, told
+    apps = [
+        {"id": 1, "key": "a", "secret": "s", "maxConnections": -1, "maxClientEventsPerSecond": 10},
+        {"id": 2, "key": "b", "secret": "s", "maxConnections": 9},
+        {"id": 3, "key": "c", "secret": "s", "enabled": False},
+    ]
+    config, told = imported("soketi.json", json.dumps({"appManager.array.apps": apps}))
+    assert [(app["id"], app.get("connections_max")) for app in config["pusher"]["apps"]] == [("1", None), ("2", 9)]
+    assert "maxClientEventsPerSecond" in told, told
 
 
 async def ask(node: Node, method: str, path: str, body: object = None, **parameters: str) -> tuple[int, object]:
@@ -242,7 +332,17 @@ async def test_the_requests_of_laravel_are_served() -> None:
         status, answer = await ask(c[1], "GET", "/apps/1/channels", filter_by_prefix="private-", **version)
         assert (status, answer) == (200, {"channels": {"private-orders.1": {}}})
         assert (await ask(c[1], "GET", "/apps/2/channels", **version))[0] == 404
-        assert not ann.events.seen("event")
+        path, right = signed("GET", "/apps/1/channels", **version).split("&auth_signature=")
+        async with aiohttp.request("GET", f"{c[1].http}{path}&auth_signature=00") as refused:
+            assert refused.status == 401 and right not in await refused.text()
+        # Laravel puts the answer into a BroadcastException.
+        status, answer = await ask(c[1], "POST", "/apps/1/events", event | {"data": "x" * 70_000}, **version)
+        assert status == 413 and "65536" in str(answer), answer
+        # A notification to many users, and an event whose request had no X-Socket-ID.
+        users = [f"private-App.Models.User.{number}" for number in range(99)]
+        event |= {"name": "again", "channels": [*users, "private-orders.1"], "socket_id": None}
+        assert await ask(c[1], "POST", "/apps/1/events", event, **version) == (200, {})
+        assert (await ann.events.next("event"))["name"] == "again", "the first event was for the others"
 
 
 async def test_the_push_plugin_of_webman_changes_its_address_alone() -> None:

@@ -51,6 +51,10 @@ class Page(JsClient):
     async def sign_in(self) -> None:
         await self._call("sign_in")
 
+    async def trigger(self, node: Node, channel: str, name: str, data: object) -> None:
+        """Sends an event as the page's backend, with the library for Node.js."""
+        await self._call("trigger", host=node.host, port=node.port, channel=channel, name=name, data=data)
+
 
 @contextlib.asynccontextmanager
 async def page(node: Node, user: str, library: str = "pusher-js") -> AsyncIterator[Page]:

@@ -17,6 +17,8 @@ const on = (callback) => callback;
 let pusher;
 /** @type {any} */
 let echo;
+/** The settings of the page's backend. @type {any} */
+let settings;
 
 /** @typedef {Record<string, (request: any) => unknown>} Verbs */
 /** @type {Verbs} */
@@ -69,7 +71,8 @@ const withEcho = {
 /** @type {Verbs} */
 const verbs = {
   connect({ host, port, app, user }) {
-    const backend = new PusherServer({ appId: app.id, key: app.key, secret: app.secret, cluster: '' });
+    settings = { appId: app.id, key: app.key, secret: app.secret, encryptionMasterKeyBase64: btoa('k'.repeat(32)) };
+    const backend = new PusherServer({ ...settings, cluster: '' });
     const info = { name: user };
     const authorize = on(({ socketId, channelName }, done) => {
       const member = channelName.startsWith('presence-') ? { user_id: user, user_info: info } : undefined;
@@ -92,13 +95,14 @@ const verbs = {
     if (library === 'laravel-echo') echo = new Echo({ broadcaster: 'reverb', key: app.key, client: pusher });
   },
   sign_in: () => pusher.signin(),
+  trigger: ({ host, port, channel, name, data }) => new PusherServer({ ...settings, host, port }).trigger(channel, name, data),
   ...(library === 'laravel-echo' ? withEcho : plain),
 };
 
 for await (const line of readline.createInterface({ input: process.stdin })) {
   const { id, do: verb, ...request } = JSON.parse(line);
   try {
-    verbs[verb](request);
+    await verbs[verb](request);
     say({ id, result: null });
   } catch (error) {
     say({ id, error: { code: null, message: String(error) } });
