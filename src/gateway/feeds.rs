@@ -149,18 +149,7 @@ async fn accept<L: Listener>(
         let id = id.or(last_event_id.as_deref().map(str::as_bytes));
         Box::new(Bookmark::new(id, &rules.memory))
     });
-    let frame_pings = false;
-    Ok(Arrival {
-        wire,
-        commands,
-        query_user,
-        frame_pings,
-        place,
-        allowance,
-        headers,
-        bookmark,
-        introduction: None,
-    })
+    Ok(Arrival { commands, query_user, headers, bookmark, ..Arrival::new(wire, place, allowance) })
 }
 
 /// The head of a feed. The end of the connection ends it.

@@ -8,7 +8,6 @@ use axum::http::response::Builder;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use axum::routing::get;
-use bytes::Bytes;
 
 use super::deflate::negotiate;
 use super::dialect::{Farewell, Rejection};
@@ -96,15 +95,11 @@ fn accept<L: Listener>(
     let query_user = parameters.user;
     let headers = door.rules.load().hooks.keep(headers, from);
     let arrival = Arrival {
-        wire,
         commands,
         query_user,
         frame_pings,
-        place,
-        allowance,
         headers,
-        bookmark: None,
-        introduction: None,
+        ..Arrival::new(wire, place, allowance)
     };
     let mut response = switching(key);
     if let Some(protocol) = protocol {
@@ -131,17 +126,8 @@ fn accept_foreign<L: Listener>(
     }
     let from = address(request.extensions());
     let (place, allowance) = door.admit(from)?;
-    let arrival = Arrival {
-        wire: Wire::Foreign,
-        commands: Bytes::new(),
-        query_user: None,
-        frame_pings: true,
-        place,
-        allowance,
-        headers: None,
-        bookmark: None,
-        introduction: Some(Box::new(introduction)),
-    };
+    let introduction = Some(Box::new(introduction));
+    let arrival = Arrival { introduction, ..Arrival::new(Wire::Foreign, place, allowance) };
     Ok((switching(key).body(Body::empty()).expect("every header is sound"), arrival))
 }
 

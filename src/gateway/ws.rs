@@ -367,4 +367,4 @@ pub fn packed(is_text: bool, payload: &[u8]) -> Bytes {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

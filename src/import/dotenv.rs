@@ -31,7 +31,10 @@ fn replaced(mut value: &str, all: &ProcessVariables) -> String {
     let mut whole = String::new();
     while let Some((before, behind)) = value.split_once("${") {
         let Some((name, rest)) = behind.split_once('}') else { break };
-        let Some(named) = all.get(name).filter(|it| whole.len() + it.len() <= VALUE_BYTES_MAX) else { break };
+        let Some(named) = all.get(name).filter(|it| whole.len() + it.len() <= VALUE_BYTES_MAX)
+        else {
+            break;
+        };
         whole.extend([before, named]);
         value = rest;
     }
@@ -44,7 +47,8 @@ mod tests {
 
     #[test]
     fn values_are_those_that_the_application_reads() {
-        let text = "# A=0\nA=1 # one\nB=\"${A} #${A}\" # two\nPEM=\"a\nb c\n\"\nexport C='${A}'\nD=${E}\n";
+        let text =
+            "# A=0\nA=1 # one\nB=\"${A} #${A}\" # two\nPEM=\"a\nb c\n\"\nexport C='${A}'\nD=${E}\n";
         let all = read(text);
         assert_eq!(["A", "B", "C", "D"].map(|name| &*all[name]), ["1", "1 #1", "${A}", "${E}"]);
         let doubling = format!("A=a\n{}", "A=${A}${A}\n".repeat(64));

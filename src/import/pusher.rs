@@ -24,11 +24,18 @@ const WEBHOOKS: &str =
 const MESSAGE_MAX: &str = "message_max";
 /// Bytes that a message may have here unless the configuration says more.
 const MESSAGE_BYTES: i64 = 64 * 1024;
-const RATES: &str = "limit clients by `commands_per_second` and `publications_per_second` of the app's namespace";
+const RATES: &str =
+    "limit clients by `commands_per_second` and `publications_per_second` of the app's namespace";
 /// Variables of Reverb that have no equal, with what to do.
 const REVERB_LACKS: [(&str, &str); 3] = [
-    ("REVERB_SERVER_PATH", "paths have no prefix here: let a proxy take it off, or remove it from the application"),
-    ("REVERB_SCALING_ENABLED", "nodes work together without Redis: give all the same secret, and let them join each other"),
+    (
+        "REVERB_SERVER_PATH",
+        "paths have no prefix here: let a proxy take it off, or remove it from the application",
+    ),
+    (
+        "REVERB_SCALING_ENABLED",
+        "nodes work together without Redis: give all the same secret, and let them join each other",
+    ),
     ("REVERB_APP_RATE_LIMITING_ENABLED", RATES),
 ];
 /// The same for the fields of an app of soketi.
@@ -57,7 +64,8 @@ fn of_variables(all: &ProcessVariables, schema: &'static dyn Schema) -> Option<D
         all.get(&format!("{prefix}KEY")).is_some_and(|key| !key.is_empty())
     };
     let driver = all.get("BROADCAST_CONNECTION").or(all.get("BROADCAST_DRIVER"));
-    let is_chosen = |(_, server): &&(&str, &str)| driver.is_some_and(|it| it.eq_ignore_ascii_case(server));
+    let is_chosen =
+        |(_, server): &&(&str, &str)| driver.is_some_and(|it| it.eq_ignore_ascii_case(server));
     let mut set = PREFIXES.iter().filter(is_set);
     let (prefix, server) = set.clone().find(is_chosen).or_else(|| set.next())?;
     let mut draft = Draft::new((*server).to_owned(), schema);
@@ -105,7 +113,9 @@ fn of_reverb(all: &ProcessVariables, draft: &mut Draft) {
 
 /// Both servers take numbers below 1 for no limit.
 fn limit_connections(app: &mut Table, most: Option<i64>) {
-    app.extend(most.filter(|most| *most > 0).map(|most| ("connections_max".to_owned(), most.into())));
+    app.extend(
+        most.filter(|most| *most > 0).map(|most| ("connections_max".to_owned(), most.into())),
+    );
 }
 
 fn of_soketi(file: &Value, schema: &'static dyn Schema) -> Option<Draft> {

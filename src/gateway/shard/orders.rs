@@ -52,6 +52,23 @@ pub(in crate::gateway) struct Arrival {
     pub(in crate::gateway) introduction: Option<Box<Introduction>>,
 }
 
+impl Arrival {
+    /// A client whose request has brought nothing further.
+    pub(in crate::gateway) fn new(wire: Wire, place: Place, allowance: Allowance) -> Self {
+        Self {
+            wire,
+            commands: Bytes::new(),
+            query_user: None,
+            frame_pings: false,
+            place,
+            allowance,
+            headers: None,
+            bookmark: None,
+            introduction: None,
+        }
+    }
+}
+
 /// An order of the gateway to a shard.
 pub(in crate::gateway) enum Order<T> {
     Accept(Accepted<T>),

@@ -12,6 +12,7 @@ use super::fake::FakeCore;
 use crate::config::channels::{Channels, Namespace};
 use crate::gateway::socket::Socket;
 use crate::gateway::socket::memory::{MemoryDialer, MemoryListener, MemorySocket};
+use crate::gateway::ws::tests::masked;
 use crate::gateway::{Courier, Gateway, GatewayConfig, Letter, Routes, Threads, shards};
 use crate::mailbox::CoreSender;
 use crate::protocol::ids::Incarnation;
@@ -247,22 +248,7 @@ impl Client {
 
     /// Sends a masked frame.
     pub(crate) async fn frame(&self, first: u8, payload: &[u8]) {
-        let mut frame = vec![first];
-        match payload.len() {
-            short @ 0..=125 => frame.push(0x80 | short as u8),
-            middle @ 126..=0xffff => {
-                frame.push(0x80 | 126);
-                frame.extend((middle as u16).to_be_bytes());
-            }
-            long => {
-                frame.push(0x80 | 127);
-                frame.extend((long as u64).to_be_bytes());
-            }
-        }
-        let mask = [7, 0, 9, 1];
-        frame.extend(mask);
-        frame.extend(payload.iter().zip(mask.iter().cycle()).map(|(b, m)| b ^ m));
-        self.write(&frame).await;
+        self.write(&masked(first, payload)).await;
     }
 
     pub(crate) async fn say(&self, text: &str) {

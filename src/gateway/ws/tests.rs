@@ -42,7 +42,7 @@ fn read_with(mut decoder: Decoder, pieces: &[&[u8]]) -> Result<Vec<Got>, WsError
     Ok(got)
 }
 
-fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
+pub(in crate::gateway) fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = vec![first];
     match payload.len() {
         short @ 0..=125 => frame.push(0x80 | short as u8),

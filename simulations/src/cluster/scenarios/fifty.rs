@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::{kill_an_owner, nobody_lost_track};
 use crate::cluster::Cluster;
 
 const KILLS: usize = 2;
@@ -13,11 +13,7 @@ const TRAFFIC: Duration = Duration::from_secs(1);
 pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
     for _ in 0..KILLS {
         sleep(TRAFFIC).await;
-        let owner = cluster.some_owner().await?;
-        cluster.kill(owner)?;
-        cluster.agree().await?;
-        cluster.start_node(owner, true).await?;
-        cluster.ready().await?;
+        kill_an_owner(cluster).await?;
     }
     cluster.rest().await?;
     nobody_lost_track(cluster)

@@ -14,14 +14,20 @@ pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
         let busy = cluster.random.random_range(1_000..=2_000);
         sleep(Duration::from_millis(busy)).await;
-        let owner = cluster.some_owner().await?;
-        cluster.kill(owner)?;
-        cluster.agree().await?;
-        cluster.start_node(owner, true).await?;
-        cluster.ready().await?;
+        kill_an_owner(cluster).await?;
     }
     cluster.rest().await?;
     nobody_lost_track(cluster)
+}
+
+/// Kills the owner of some channel, and starts it again when the others agree on its death.
+pub(super) async fn kill_an_owner(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let owner = cluster.some_owner().await?;
+    cluster.kill(owner)?;
+    cluster.agree().await?;
+    cluster.start_node(owner, true).await?;
+    cluster.ready().await?;
+    Ok(())
 }
 
 /// Checks that clients came back with their positions, and that each position was known.
