@@ -72,8 +72,8 @@ pub use post::{Courier, Letter, Letterbox, Receipt};
 pub use reads::ANSWER_BYTES_MAX;
 pub use refusals::{Cause, Incident, Line, Minute, Refusals, excerpt};
 pub use rules::{
-    CHANNELS_MAX, COMMAND_BYTES_MAX, ConfigError, GatewayConfig, HISTORY_BYTES_MAX, HISTORY_MAX,
-    Limits, Origins, REQUESTS_MAX, Times,
+    CHANNELS_MAX, COMMAND_BYTES_MAX, ClientLiberties, ConfigError, GatewayConfig,
+    HISTORY_BYTES_MAX, HISTORY_MAX, Limits, Origins, REQUESTS_MAX, Threading, Times,
 };
 pub use stats::{Count, GatewayStats};
 pub use turnstile::{Pass, TurnedAway, Turnstile};
@@ -162,10 +162,10 @@ impl<L: Listener> Gateway<L> {
         mailboxes: Vec<ShardReceiver>,
         threads: Threads,
     ) -> Result<Self, StartError> {
-        let together = (threads != Threads::Shared).then_some(config.together);
+        let together = (threads != Threads::Shared).then_some(config.threading.together);
         let loads = Loads::new(mailboxes.len(), together);
         let moves = Arc::new(Moves::new(config.even_out));
-        let linger = config.linger;
+        let linger = config.threading.linger;
         let rules = Arc::new(config.rules()?);
         let stats = Arc::new(GatewayStats::new(rules.refusals.clone()));
         let (alive, ended) = mpsc::channel(1);
@@ -203,7 +203,7 @@ impl<L: Listener> Gateway<L> {
         let places = (share(http_places(&rules.limits, &rules.memory)), share(FAREWELLS_MAX));
         let entrance = || {
             let (stats, memory) = (stats.clone(), rules.memory.clone());
-            Arc::new(Entrance::new(places, rules.keep_alive, stats, memory))
+            Arc::new(Entrance::new(places, rules.times.keep_alive, stats, memory))
         };
         let entrances = (entrance(), admin.is_some().then(entrance));
         let gateway = Self { shards, stats, door: Arc::new(door), moves, entrances, ended };

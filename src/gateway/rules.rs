@@ -38,6 +38,9 @@ pub const HISTORY_MAX: u32 = Bounds::DEFAULT.history_max;
 /// Payload bytes in one reply to `history`; clients page on from the last publication they got.
 pub const HISTORY_BYTES_MAX: usize = 512 * 1024;
 
+/// The version, told to clients.
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// Least and most places for HTTP connections. A few requests a second need few.
 const HTTP_MIN: usize = 32;
 const HTTP_MAX: usize = 8192;
@@ -56,8 +59,6 @@ const TOGETHER: usize = 1_000;
 pub struct GatewayConfig {
     /// The node's name, told to clients.
     pub node: NodeName,
-    /// The version, told to clients.
-    pub version: String,
     /// The channels and the rights of clients in them. With `dev`, user ids are also accepted without a
     /// token.
     pub channels: Channels,
@@ -65,10 +66,8 @@ pub struct GatewayConfig {
     pub token_secret: Option<Vec<u8>>,
     /// Further keys of tokens, and what tokens must claim. Default none.
     pub tokens: TokenVerifier,
-    /// Whether clients without a token are let in with an empty user id. Default no.
-    pub allow_anonymous: bool,
-    /// Whether clients may keep attributes of their own user. Default no.
-    pub allow_sessions: bool,
+    /// The things that clients may do only if the operator says so. Default none.
+    pub allowed: ClientLiberties,
     /// The web pages that may connect.
     pub origins: Origins,
     /// The names by which clients may reach this node. Default all.
@@ -83,19 +82,12 @@ pub struct GatewayConfig {
     pub quotas: Quotas,
     /// The times after which silence ends a connection.
     pub times: Times,
-    /// How long an HTTP connection is kept for its next request. This should be longer than callers and
-    /// proxies keep theirs; otherwise one could send a request just when the gateway closes.
-    pub keep_alive: Duration,
     /// Whether clients may be told to go to other nodes, if this one has too many. Default yes.
     pub even_out: bool,
     /// The clock by which credentials are checked and publications are stamped.
     pub wall: WallClock,
-    /// Clients that one thread gets before the next one gets any. A message that stays on one thread wakes no
-    /// other.
-    pub together: usize,
-    /// How long a busy shard with a thread of its own waits to handle messages together; see
-    /// [`crate::linger`].
-    pub linger: Duration,
+    /// How threads share the clients.
+    pub threading: Threading,
     /// The node's memory budget, which counts what clients haven't read.
     pub memory: Memory,
     /// The shortest message that is packed for clients that take packed ones. Default none.
@@ -106,6 +98,26 @@ pub struct GatewayConfig {
     pub reception: Option<Arc<dyn Reception>>,
     /// Follows some publications. Default none.
     pub tracer: Tracer,
+}
+
+/// The things that clients may do only if the operator says so.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ClientLiberties {
+    /// Come in without a token, with an empty user id.
+    pub anonymous: bool,
+    /// Keep attributes of their own user.
+    pub sessions: bool,
+}
+
+/// How the threads of a gateway share its clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Threading {
+    /// Clients that one thread gets before the next one gets any. A message that stays on one thread wakes no
+    /// other.
+    pub together: usize,
+    /// How long a busy shard with a thread of its own waits to handle messages together; see
+    /// [`crate::linger`].
+    pub linger: Duration,
 }
 
 /// A gateway's configuration contradicts itself.
@@ -131,12 +143,10 @@ impl GatewayConfig {
     pub fn new(node: NodeName, channels: Channels) -> Self {
         Self {
             node,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
             channels,
             token_secret: None,
             tokens: TokenVerifier::default(),
-            allow_anonymous: false,
-            allow_sessions: false,
+            allowed: ClientLiberties::default(),
             origins: Origins::default(),
             hosts: Hosts::default(),
             proxies: Vec::new(),
@@ -144,11 +154,9 @@ impl GatewayConfig {
             bounds: Bounds::default(),
             quotas: Quotas::default(),
             times: Times::default(),
-            keep_alive: KEEP_ALIVE,
             even_out: true,
             wall: time::wall,
-            together: TOGETHER,
-            linger: Duration::ZERO,
+            threading: Threading { together: TOGETHER, linger: Duration::ZERO },
             memory: Memory::default(),
             packs_from: None,
             hooks: Hooks::default(),
@@ -244,6 +252,9 @@ pub struct Times {
     pub expired: Duration,
     /// The same for a subscription.
     pub expired_subscription: Duration,
+    /// How long an HTTP connection is kept for its next request. This should be longer than callers and
+    /// proxies keep theirs; otherwise one could send a request just when the gateway closes.
+    pub keep_alive: Duration,
 }
 
 impl Default for Times {
@@ -254,6 +265,7 @@ impl Default for Times {
             connect_timeout: Duration::from_secs(10),
             expired: Duration::from_secs(LEEWAY_SECONDS),
             expired_subscription: Duration::from_secs(LEEWAY_SECONDS),
+            keep_alive: KEEP_ALIVE,
         }
     }
 }
@@ -284,11 +296,9 @@ impl Rules {
         self.meters.set_limits(config.quotas, &config.channels);
         let config = GatewayConfig {
             node: self.node.clone(),
-            version: self.version.clone(),
             hosts: self.hosts,
             limits: self.limits,
             times: self.times,
-            keep_alive: self.keep_alive,
             wall: self.wall,
             memory: self.memory.clone(),
             tracer: self.tracer.clone(),

@@ -48,10 +48,10 @@ pub(super) fn gateway_config(
         connect_timeout: config.client.auth_timeout,
         expired: config.client.expired_close_delay,
         expired_subscription: config.client.expired_sub_close_delay,
+        keep_alive: config.keep_alive,
     };
-    gateway.keep_alive = config.keep_alive;
     gateway.wall = clocks.wall;
-    gateway.linger = config.linger;
+    gateway.threading.linger = config.linger;
     Ok(gateway)
 }
 
@@ -67,8 +67,8 @@ pub(super) fn gateway_rules(
     let secret = config.token.hmac_secret.as_ref();
     gateway.token_secret = secret.map(|secret| secret.expose().as_bytes().to_vec());
     gateway.tokens = verifier(config, keys)?;
-    gateway.allow_anonymous = config.client.allow_anonymous;
-    gateway.allow_sessions = config.client.allow_sessions;
+    gateway.allowed.anonymous = config.client.allow_anonymous;
+    gateway.allowed.sessions = config.client.allow_sessions;
     gateway.origins = origins(&config.client.allowed_origins);
     gateway.reception = Apps::new(pusher_apps(config, reports)).map(|apps| apps as _);
     gateway.hosts = match (config.dev, config.dev_anywhere) {

@@ -16,6 +16,7 @@ use super::server_side::ServerSide;
 use super::subscribe::{place_before, recover, split};
 use super::{Code, Effects, Phase, Refusal, Scene, Session, State, limited};
 use crate::gateway::refusals::Cause;
+use crate::gateway::rules::VERSION;
 use crate::gateway::token::granted::Connected;
 use crate::gateway::token::{Claims, Grant};
 
@@ -144,7 +145,7 @@ impl Session {
         let address = self.address.take();
         let result = ConnectResult {
             client: self.info.client,
-            version: &scene.rules.version,
+            version: VERSION,
             ttl: self.login.ttl(scene),
             data: &connecting.data,
             subs,

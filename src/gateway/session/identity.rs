@@ -52,7 +52,7 @@ impl Scene<'_> {
         let result = match told {
             Told::Allowed(Some(result)) => result,
             // Without an answer, a client that could come in later must not be turned away for good.
-            Told::Nothing if !self.rules.allow_anonymous && !self.rules.channels.dev => {
+            Told::Nothing if !self.rules.allowed.anonymous && !self.rules.channels.dev => {
                 return Err(Refusal::because(ErrorCode::Internal, SILENT));
             }
             Told::Allowed(None) | Told::Nothing => return Ok(None),

@@ -67,7 +67,7 @@ impl Login {
             let credentials =
                 Credentials { issued: Some(scene.unix_seconds()), ..Credentials::default() };
             Claims { user: user.unwrap_or_default(), credentials, ..Claims::default() }
-        } else if scene.rules.allow_anonymous {
+        } else if scene.rules.allowed.anonymous {
             Claims::default()
         } else {
             // SDKs take this code as final: without credentials, trying again changes nothing.

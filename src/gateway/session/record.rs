@@ -86,7 +86,7 @@ pub(super) fn attributes_request(
     scene: Scene<'_>,
 ) -> Result<Asked, Refusal> {
     let denied = |why| Err(Refusal::because(ErrorCode::PermissionDenied, why));
-    if !scene.rules.allow_sessions && !scene.rules.channels.dev {
+    if !scene.rules.allowed.sessions && !scene.rules.channels.dev {
         return denied("client.allow_sessions isn't set");
     }
     if user.is_empty() {

@@ -8,6 +8,7 @@ use crate::protocol::codes::ErrorCode;
 use super::connect::server_side_channels;
 use super::{Code, Effects, Kind, Last, Refusal, Scene, Session, channel};
 use crate::gateway::refusals::Cause;
+use crate::gateway::rules::VERSION;
 use crate::gateway::token::Grant;
 
 impl Session {
@@ -33,8 +34,7 @@ impl Session {
         self.subscriptions.show_anew(&shown, &self.info, scene, effects);
         effects.ends_anew = true;
         let ttl = self.login.lifetime.ttl(false, scene.unix_seconds());
-        let version = &scene.rules.version;
-        effects.reply(id, &Reply::Refresh { client: self.info.client, version, ttl });
+        effects.reply(id, &Reply::Refresh { client: self.info.client, version: VERSION, ttl });
         Ok(())
     }
 

@@ -465,7 +465,7 @@ async fn half_a_request_is_not_waited_for() {
 #[tokio::test(start_paused = true)]
 async fn callers_may_pause_between_requests() {
     let mut patient = config();
-    patient.keep_alive = Duration::from_secs(100);
+    patient.times.keep_alive = Duration::from_secs(100);
     run(patient, async |rig| {
         let (_, mut caller) = rig.get("/hello").await;
         tokio::time::sleep(Duration::from_secs(99)).await;

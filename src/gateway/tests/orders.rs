@@ -217,7 +217,7 @@ async fn a_subscription_with_an_end_goes_on_if_the_record_names_it() {
 #[tokio::test(start_paused = true)]
 async fn orders_reach_clients_without_a_user_and_change_what_others_see() {
     let mut config = config();
-    config.allow_anonymous = true;
+    config.allowed.anonymous = true;
     run(config, async |rig| {
         let mut named = rig.connect("u").await;
         let mut anonymous = rig.open("").await;

@@ -94,7 +94,7 @@ async fn without_credentials_nobody_gets_in() {
 #[tokio::test(start_paused = true)]
 async fn anonymous_clients_have_no_inbox() {
     let mut anonymous = config();
-    anonymous.allow_anonymous = true;
+    anonymous.allowed.anonymous = true;
     run(anonymous, async |rig| {
         let mut client = rig.open("").await;
         let reply = client.ask(json!({"id": 1, "connect": {}})).await;

@@ -210,7 +210,7 @@ async fn rpc(client: &mut Client, method: &str, data: Value) -> Value {
 #[tokio::test(start_paused = true)]
 async fn clients_keep_attributes_of_their_user_if_that_is_allowed() {
     let mut allowed = config();
-    allowed.allow_sessions = true;
+    allowed.allowed.sessions = true;
     run(allowed, async |rig| {
         let mut client = rig.connect("u").await;
         let reply =
@@ -248,7 +248,7 @@ async fn attributes_are_nobodys_by_default_and_never_those_of_the_anonymous() {
     })
     .await;
     let mut anonymous = config();
-    (anonymous.allow_anonymous, anonymous.allow_sessions) = (true, true);
+    (anonymous.allowed.anonymous, anonymous.allowed.sessions) = (true, true);
     run(anonymous, async |rig| {
         let mut client = rig.open("").await;
         client.ask(json!({"id": 1, "connect": {}})).await;

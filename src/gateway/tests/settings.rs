@@ -11,7 +11,7 @@ use crate::gateway::{GatewayConfig, Hosts};
 /// A gateway on which clients have no rights in `chat:` but these.
 fn with_rights(rights: Rights) -> GatewayConfig {
     let mut config = config();
-    config.allow_anonymous = true;
+    config.allowed.anonymous = true;
     let chat = config.channels.namespaces.get_mut("chat").expect("it is there");
     *chat = Namespace {
         allow_subscribe: false,

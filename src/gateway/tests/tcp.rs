@@ -57,7 +57,8 @@ async fn over_tcp() {
     let (senders, receivers) = shards(2);
     let (core, events) = CoreSender::channel();
     let _fake = FakeCore::spawn(senders, events);
-    let config = GatewayConfig { together: 0, ..config() };
+    let mut config = config();
+    config.threading.together = 0;
     let (routes, cores) = (Routes::default(), (core, Arc::new(NoOthers) as _));
     let gateway = Gateway::start(config, (listener, None), routes, cores, receivers, Threads::Own)
         .expect("a sound configuration");
