@@ -52,7 +52,7 @@ pub(super) struct Connection<S> {
     pub(super) listed: Listed,
     pub(super) closing: bool,
     /// Set when a draining node has chosen the connection to leave. It may stay a little for its answers.
-    pub(super) leaving: Option<Leaving>,
+    pub(super) leaving: Option<Box<Leaving>>,
     /// Whether the shard discards what the client sends over this socket, because the client broke the framing,
     /// or has a feed. The shard still reads it: closing a socket with unread bytes would destroy the last frame.
     pub(super) deaf: bool,
@@ -144,5 +144,17 @@ impl<S> Connection<S> {
     /// Whether requests for long answers wait until the client has read earlier ones.
     pub(super) fn waits_to_read(&self) -> bool {
         self.reads.as_ref().is_some_and(|reads| reads.wait())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each idle client takes these bytes. A field that most connections leave empty belongs into a box.
+    #[test]
+    fn a_connection_stays_small() {
+        let (session, all) = (size_of::<Session>(), size_of::<Connection<tokio::net::TcpStream>>());
+        assert!(session <= 432 && all <= 768, "{session} bytes of {all} are the session");
     }
 }

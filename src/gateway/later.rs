@@ -13,7 +13,11 @@ pub(super) const BEHIND_BYTES: usize = 64 * 1024;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Later {
+pub(super) struct Later(Option<Box<WaitingCommands>>);
+
+/// At least one command.
+#[derive(Debug, Default)]
+struct WaitingCommands {
     commands: Vec<u8>,
     /// Bytes that are carried out.
     done: usize,
@@ -21,44 +25,46 @@ pub(super) struct Later {
 
 impl Later {
     pub(super) fn is_empty(&self) -> bool {
-        self.commands.is_empty()
+        self.0.is_none()
     }
 
     /// Bytes of memory.
     pub(super) fn bytes(&self) -> usize {
-        self.commands.capacity()
+        self.0.as_ref().map_or(0, |it| it.commands.capacity())
     }
 
     /// The commands that wait, in their order.
     pub(super) fn waiting(&self) -> &[u8] {
-        &self.commands[self.done..]
+        self.0.as_ref().map_or(&[], |it| &it.commands[it.done..])
     }
 
-    /// Adds commands behind the others; false = there are too many.
+    /// Adds one or more commands behind the others; false = there are too many.
     pub(super) fn push(&mut self, commands: &[u8], format: Format) -> bool {
-        if self.done > self.commands.len() / 2 {
+        let it = self.0.get_or_insert_default();
+        if it.done > it.commands.len() / 2 {
             // A client that sends by post may always have some that wait.
-            self.commands.drain(..self.done);
-            self.done = 0;
+            it.commands.drain(..it.done);
+            it.done = 0;
         }
-        append(&mut self.commands, commands, format);
-        self.commands.len() - self.done <= LATER_BYTES_MAX
+        append(&mut it.commands, commands, format);
+        it.commands.len() - it.done <= LATER_BYTES_MAX
     }
 
     /// Adds commands before the others.
     pub(super) fn push_first(&mut self, commands: &[u8], format: Format) -> bool {
         let others = std::mem::take(self);
-        self.push(commands, format);
-        self.commands.extend_from_slice(others.waiting());
-        self.commands.len() <= LATER_BYTES_MAX
+        let all = &mut self.0.get_or_insert_default().commands;
+        append(all, commands, format);
+        all.extend_from_slice(others.waiting());
+        all.len() <= LATER_BYTES_MAX
     }
 
     /// Notes that so many bytes more are carried out.
     pub(super) fn pass(&mut self, bytes: usize) {
-        self.done += bytes;
-        if self.done >= self.commands.len() {
-            *self = Self::default();
-        }
+        self.0.take_if(|it| {
+            it.done += bytes;
+            it.done >= it.commands.len()
+        });
     }
 }
 

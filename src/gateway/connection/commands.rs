@@ -127,7 +127,7 @@ impl<S> Connection<S> {
 
     /// Whether the client may still begin something. If not, the connection is about to close.
     pub(in crate::gateway) fn may_begin(&self, now: u64) -> bool {
-        self.leaving.is_none_or(|leaving| leaving.deaf > now)
+        self.leaving.as_ref().is_none_or(|leaving| leaving.deaf > now)
     }
 
     /// Whether it is worth while to carry out commands that wait.

@@ -63,7 +63,7 @@ impl Session {
         })?;
         // Without an inbox, there is no record that could name further channels.
         if channels.first().is_some_and(|(first, _)| first.inbox_user().is_some()) {
-            self.assignments.claimed = claimed(request, &channels, scene);
+            self.assignments.claim(claimed(request, &channels, scene));
         }
         self.info.user = claims.user.into();
         let signed_in = self.allowance.sign_in(&self.info.user);
@@ -139,8 +139,9 @@ impl Session {
             subs.push(kept(channel, from).unwrap_or_else(begun));
         }
         // The user's record isn't known yet, and may name these channels.
+        let claimed = self.assignments.claimed();
         subs.extend(
-            self.assignments.claimed.iter().filter_map(|(channel, from)| kept(channel, *from)),
+            claimed.into_iter().flatten().filter_map(|(channel, from)| kept(channel, *from)),
         );
         let address = self.address.take();
         let result = ConnectResult {
@@ -162,7 +163,7 @@ impl Session {
         for (channel, refusal) in &connecting.refused {
             // The user's record may have brought it, or may still do so.
             let comes = self.subscriptions.all.get(channel).is_some()
-                || self.assignments.claimed.contains_key(channel);
+                || claimed.is_some_and(|claimed| claimed.contains_key(channel));
             if let (false, Code::Error(code)) = (comes, refusal.code) {
                 refusal.note(&scene.rules.refusals, &self.info.user);
                 let (channel, why) = (channel.as_str(), &*refusal.why);

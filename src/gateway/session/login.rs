@@ -24,13 +24,19 @@ pub(super) const REVOKED: &str = "it was revoked";
 /// See the module.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct Login {
-    /// The user id in the query of the handshake; used in development only.
-    query_user: Option<Box<str>>,
     /// Bounds the tokens that the client sends.
     pace: Pace,
     /// The token with which the client connected or refreshed last.
     pub(super) credentials: Credentials,
     pub(super) lifetime: Lifetime,
+    rare: Option<Box<RareLogin>>,
+}
+
+/// The facts that few connections have.
+#[derive(Debug, Default)]
+struct RareLogin {
+    /// The user id in the query of the handshake; used in development only.
+    query_user: Option<Box<str>>,
     /// Tokens of the user that don't count any more, as far as the connection has heard.
     revoked: Box<[Revoked]>,
 }
@@ -43,7 +49,10 @@ struct DevData {
 
 impl Login {
     pub(super) fn new(query_user: Option<Box<str>>) -> Self {
-        Self { query_user, ..Self::default() }
+        let rare = query_user
+            .is_some()
+            .then(|| Box::new(RareLogin { query_user, ..RareLogin::default() }));
+        Self { rare, ..Self::default() }
     }
 
     /// The claims of a client that connects without the word of a backend.
@@ -62,7 +71,8 @@ impl Login {
         } else if scene.rules.channels.dev {
             let data = request.data.and_then(|data| serde_json::from_str(data.get()).ok());
             let data_user = data.map(|data: DevData| data.user);
-            let user = self.query_user.as_deref().map(str::to_owned).or(data_user);
+            let query_user = self.rare.as_ref().and_then(|rare| rare.query_user.as_deref());
+            let user = query_user.map(str::to_owned).or(data_user);
             // Without a token, the connection itself is what an operator can revoke.
             let credentials =
                 Credentials { issued: Some(scene.unix_seconds()), ..Credentials::default() };
@@ -157,15 +167,19 @@ impl Login {
 
     /// Notes which tokens of the user are revoked. Returns whether the client is connected by one of them.
     pub(super) fn heed(&mut self, revoked: &[Revoked]) -> bool {
-        if *self.revoked != *revoked {
-            self.revoked = revoked.into();
+        if self.revoked() != revoked {
+            self.rare.get_or_insert_default().revoked = revoked.into();
         }
         self.is_revoked(&self.credentials)
     }
 
     /// Whether a token of the user doesn't count any more.
     pub(super) fn is_revoked(&self, token: &Credentials) -> bool {
-        self.revoked.iter().any(|it| it.concerns(token.id.as_deref(), token.issued))
+        self.revoked().iter().any(|it| it.concerns(token.id.as_deref(), token.issued))
+    }
+
+    fn revoked(&self) -> &[Revoked] {
+        self.rare.as_ref().map_or(&[], |rare| &rare.revoked)
     }
 
     /// Seconds until the client must send a new token; `None` if it needn't.

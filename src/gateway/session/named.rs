@@ -37,7 +37,6 @@ impl Session {
             match self.grant_named(&channel, &wanted.token, scene) {
                 Ok((namespace, grant)) => {
                     self.assignments.add(channel.clone(), grant.clone());
-                    self.assignments.claimed.remove(&channel);
                     let from = match can_recover(grant.as_deref(), &namespace) {
                         true => place_in(self.bookmark.as_deref(), &channel, Some(wanted)),
                         false => Recover::No,

@@ -50,7 +50,7 @@ impl Session {
         scene: Scene<'_>,
         effects: &mut Effects,
     ) {
-        let mut claimed = std::mem::take(&mut self.assignments.claimed);
+        let mut claimed = self.assignments.take_claimed();
         let gone = self.assignments.follow_record(channels);
         self.end_server_side(gone, scene, effects);
         for channel in channels {

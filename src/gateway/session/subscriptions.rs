@@ -25,6 +25,12 @@ pub(in crate::gateway) struct Subscriptions {
     pub(super) all: SmallMap<Channel, Subscription>,
     /// Counts the attempts.
     attempts: u64,
+    crossed: Option<Box<CrossedAttempts>>,
+}
+
+/// Attempts that other commands or orders have crossed. Few connections ever have any.
+#[derive(Debug, Default)]
+struct CrossedAttempts {
     /// Further subscribe commands that get the answer to an attempt. SDKs of some versions take the first
     /// answer for a channel as the answer to their last command, so all commands get the same.
     doubles: Vec<(u64, u32)>,
@@ -145,18 +151,21 @@ impl Subscriptions {
         if before.from != wanted.from {
             return Ok(false);
         }
-        if self.doubles.len() >= most {
+        let doubles = &mut self.crossed.get_or_insert_default().doubles;
+        if doubles.len() >= most {
             return Err(too_many());
         }
         let attempt = *attempt;
         subscription.state = State::Asked { attempt, wanted: Box::new(wanted.clone()) };
-        self.doubles.push((attempt, id));
+        doubles.push((attempt, id));
         Ok(true)
     }
 
     /// Finds out whom the answer to an attempt concerns. `None` = nobody any more, and the client has been told why.
     pub(super) fn answered(&mut self, asked: &AskedBy, effects: &mut Effects) -> Option<Answered> {
-        let doubles = self.doubles.extract_if(.., |(attempt, _)| *attempt == asked.attempt);
+        let doubles = self.crossed.iter_mut().flat_map(|crossed| {
+            crossed.doubles.extract_if(.., |(attempt, _)| *attempt == asked.attempt)
+        });
         let ids: Vec<_> = std::iter::once(asked.id).chain(doubles.map(|(_, id)| id)).collect();
         let (attempt, dropped) = match self.all.get(&asked.channel).map(|it| &it.state) {
             Some(State::Asked { attempt, .. }) => (*attempt, false),
@@ -164,7 +173,8 @@ impl Subscriptions {
             _ => {
                 // SDKs try again after an internal error, but not after `PermissionDenied`. They ignored the push that
                 // told them of the end, because they weren't subscribed yet.
-                let ended = match self.withdrawn.remove(&asked.attempt) {
+                let crossed = self.crossed.as_mut();
+                let ended = match crossed.is_some_and(|it| it.withdrawn.remove(&asked.attempt)) {
                     false => Refusal::because(ErrorCode::Internal, "it ended before it began"),
                     true => {
                         Refusal::because(ErrorCode::PermissionDenied, "the server has ended it")
@@ -178,13 +188,16 @@ impl Subscriptions {
             return Some(Answered { ids, dropped });
         }
         // The client has asked for something else since. The answer to that is for all its commands.
-        self.doubles.extend(ids.into_iter().map(|id| (attempt, id)));
+        self.crossed
+            .get_or_insert_default()
+            .doubles
+            .extend(ids.into_iter().map(|id| (attempt, id)));
         None
     }
 
     /// Notes that the server has ended an attempt of the client.
     pub(super) fn withdraw(&mut self, attempt: u64) {
-        self.withdrawn.insert(attempt);
+        self.crossed.get_or_insert_default().withdrawn.insert(attempt);
     }
 
     /// Stops deliveries of a stream that can't continue from the client's position. [`Self::tell_lapsed`]

@@ -50,14 +50,14 @@ impl Leavers {
         let Some(mut turns) = self.drain else { return Vec::new() };
         let open = connections.places.iter_mut().filter(|(_, connection)| !connection.closing);
         let leaves = open.filter_map(|(_, connection)| {
-            let leaving = match connection.leaving {
+            let leaving = match &connection.leaving {
                 None if turns == 0 => return None,
                 None => {
                     turns -= 1;
                     let (deaf, end) = (now + LEAVE_BUSY_TICKS, now + LEAVE_WAIT_TICKS);
-                    *connection.leaving.insert(Leaving { deaf, end })
+                    **connection.leaving.insert(Box::new(Leaving { deaf, end }))
                 }
-                Some(leaving) => leaving,
+                Some(leaving) => **leaving,
             };
             (connection.is_idle() || leaving.end <= now).then_some(connection.key)
         });

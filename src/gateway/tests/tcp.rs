@@ -9,7 +9,7 @@ use tungstenite::Message;
 use super::fake::FakeCore;
 use super::rig::{NoOthers, config, token};
 use crate::gateway::socket::Socket;
-use crate::gateway::{Gateway, GatewayConfig, Routes, Threads, shards};
+use crate::gateway::{Gateway, Routes, Threads, shards};
 use crate::mailbox::CoreSender;
 
 fn exchange(url: &str) -> Vec<Value> {
