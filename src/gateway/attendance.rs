@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
-use super::shard::Order;
+use super::shard::ShardOrder;
 use super::socket::Transport;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::ClientId;
@@ -26,19 +26,19 @@ pub struct Attendee {
 pub type Attendance = Arc<dyn Fn(Channel) -> BoxFuture<'static, Vec<Attendee>> + Send + Sync>;
 
 /// Asks these shards.
-pub(super) fn attendance<T: Transport>(shards: Vec<mpsc::Sender<Order<T>>>) -> Attendance {
+pub(super) fn attendance<T: Transport>(shards: Vec<mpsc::Sender<ShardOrder<T>>>) -> Attendance {
     Arc::new(move |channel| Box::pin(list(shards.clone(), channel)))
 }
 
 async fn list<T: Transport>(
-    shards: Vec<mpsc::Sender<Order<T>>>,
+    shards: Vec<mpsc::Sender<ShardOrder<T>>>,
     channel: Channel,
 ) -> Vec<Attendee> {
     let mut all = Vec::new();
     for shard in shards {
         let (tell, told) = oneshot::channel();
         // A shard that has ended, or is too busy to take an order, has none to tell.
-        if shard.try_send(Order::List(channel.clone(), tell)).is_ok() {
+        if shard.try_send(ShardOrder::List(channel.clone(), tell)).is_ok() {
             all.extend(told.await.unwrap_or_default());
         }
         if all.len() >= ATTENDEES_MAX {

@@ -36,9 +36,9 @@ pub struct Full;
 
 /// Whether a frame may be dropped while it waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark(u64);
+pub struct FrameMark(u64);
 
-impl Mark {
+impl FrameMark {
     /// It reaches the client, or the connection ends.
     pub const KEPT: Self = Self(0);
     /// A publication that may be dropped when there is no room.
@@ -65,9 +65,9 @@ impl Mark {
 
 /// A frame, or a part of one.
 #[derive(Debug)]
-struct Waiting {
+struct WaitingFrame {
     bytes: Bytes,
-    mark: Mark,
+    mark: FrameMark,
 }
 
 /// Frames in order.
@@ -76,9 +76,9 @@ pub struct Backlog {
     /// Bytes that may wait, without answers.
     most: usize,
     /// Kept apart: most frames leave before the next one comes, and need no queue.
-    first: Option<Waiting>,
+    first: Option<WaitingFrame>,
     /// The frames behind the first; empty if there is no first.
-    rest: VecDeque<Waiting>,
+    rest: VecDeque<WaitingFrame>,
     bytes: usize,
     /// Bytes beyond the limit that may wait. Each answer brings its own room. Publications that come while
     /// the client reads the answer may use that room.
@@ -119,7 +119,7 @@ impl Backlog {
     pub fn try_push_reply(&mut self, frame: Bytes) -> Result<(), Full> {
         self.make_room(frame.len())?;
         self.own += frame.len();
-        self.push(frame, Mark::ANSWER);
+        self.push(frame, FrameMark::ANSWER);
         Ok(())
     }
 
@@ -132,10 +132,10 @@ impl Backlog {
     ) -> Result<(), Full> {
         self.make_room(beginning.len() + end.len() + behind.len())?;
         self.own += beginning.len();
-        self.push(beginning, Mark::ANSWER);
-        self.push(end, Mark::END);
+        self.push(beginning, FrameMark::ANSWER);
+        self.push(end, FrameMark::END);
         if !behind.is_empty() {
-            self.push(behind, Mark::END);
+            self.push(behind, FrameMark::END);
         }
         Ok(())
     }
@@ -150,7 +150,7 @@ impl Backlog {
     }
 
     /// Adds a frame that the client didn't ask for behind the other frames.
-    pub fn try_push(&mut self, frame: Bytes, mark: Mark) -> Result<(), Full> {
+    pub fn try_push(&mut self, frame: Bytes, mark: FrameMark) -> Result<(), Full> {
         if self.bytes + frame.len() > self.most + self.room {
             return Err(Full);
         }
@@ -158,9 +158,9 @@ impl Backlog {
         Ok(())
     }
 
-    fn push(&mut self, bytes: Bytes, mark: Mark) {
+    fn push(&mut self, bytes: Bytes, mark: FrameMark) {
         self.bytes += bytes.len();
-        let waiting = Waiting { bytes, mark };
+        let waiting = WaitingFrame { bytes, mark };
         match self.first {
             None => self.first = Some(waiting),
             Some(_) => self.rest.push_back(waiting),
@@ -173,7 +173,7 @@ impl Backlog {
         let spare = self.most / SPARE_PART;
         let mut wanted = (self.bytes + bytes + spare).saturating_sub(self.most + self.room);
         self.drop_if(|waiting| {
-            let goes = waiting.mark == Mark::OLDEST && wanted > 0;
+            let goes = waiting.mark == FrameMark::OLDEST && wanted > 0;
             if goes {
                 wanted = wanted.saturating_sub(waiting.bytes.len());
             }
@@ -182,15 +182,15 @@ impl Backlog {
     }
 
     /// Drops the publications that a new one with this mark replaces. Returns how many were dropped.
-    pub fn drop_replaced(&mut self, mark: Mark) -> usize {
+    pub fn drop_replaced(&mut self, mark: FrameMark) -> usize {
         self.drop_if(|waiting| mark.is_latest() && waiting.mark == mark)
     }
 
     /// Drops the frames for which `goes` is true, except one that is partly written. Only for frames that
     /// aren't a part of an answer.
-    fn drop_if(&mut self, mut goes: impl FnMut(&Waiting) -> bool) -> usize {
+    fn drop_if(&mut self, mut goes: impl FnMut(&WaitingFrame) -> bool) -> usize {
         let (mut count, mut bytes) = (0, 0);
-        let mut stays = |waiting: &Waiting| {
+        let mut stays = |waiting: &WaitingFrame| {
             let goes = goes(waiting);
             if goes {
                 count += 1;
@@ -212,19 +212,19 @@ impl Backlog {
     pub fn cut_short(&mut self, last: Bytes) {
         // A TLS socket may have sent a frame of one byte, which is a ping, before it calls it written.
         self.first.take_if(|first| !self.begun && first.bytes.len() > 1);
-        let ends = self.rest.iter().take_while(|next| next.mark == Mark::END).count();
+        let ends = self.rest.iter().take_while(|next| next.mark == FrameMark::END).count();
         self.rest.truncate(if self.first.is_some() { ends } else { 0 });
         self.bytes = self.sum(|_| true);
-        self.answers = self.sum(Mark::is_answer);
-        self.own = self.sum(|mark| mark == Mark::ANSWER);
-        self.push(last, Mark::KEPT);
+        self.answers = self.sum(FrameMark::is_answer);
+        self.own = self.sum(|mark| mark == FrameMark::ANSWER);
+        self.push(last, FrameMark::KEPT);
     }
 
-    fn sum(&self, of: impl Fn(Mark) -> bool) -> usize {
+    fn sum(&self, of: impl Fn(FrameMark) -> bool) -> usize {
         self.waiting().filter(|waiting| of(waiting.mark)).map(|waiting| waiting.bytes.len()).sum()
     }
 
-    fn waiting(&self) -> impl Iterator<Item = &Waiting> {
+    fn waiting(&self) -> impl Iterator<Item = &WaitingFrame> {
         self.first.iter().chain(&self.rest)
     }
 
@@ -245,7 +245,7 @@ impl Backlog {
 
     /// Bytes of memory that would be free without this backlog. Frames that others hold, too, don't count.
     pub fn own_bytes(&self) -> usize {
-        self.own + self.rest.capacity() * size_of::<Waiting>()
+        self.own + self.rest.capacity() * size_of::<WaitingFrame>()
     }
 
     /// The frames that other backlogs may hold, too, without parts of answers.
@@ -286,7 +286,7 @@ impl Backlog {
             let part = first.bytes.len().min(written);
             if first.mark.is_answer() {
                 self.answers -= part;
-                self.own -= if first.mark == Mark::ANSWER { part } else { 0 };
+                self.own -= if first.mark == FrameMark::ANSWER { part } else { 0 };
             }
             if part < first.bytes.len() {
                 first.bytes.advance(part);
@@ -295,7 +295,7 @@ impl Backlog {
             }
             written -= part;
             self.first = self.rest.pop_front();
-            self.begun = self.first.as_ref().is_some_and(|next| next.mark == Mark::END);
+            self.begun = self.first.as_ref().is_some_and(|next| next.mark == FrameMark::END);
         }
         self.rest.shrink_to(IDLE_CAPACITY);
     }
@@ -305,7 +305,7 @@ impl Backlog {
         self.room += other.room;
         self.answers += other.answers;
         self.own += other.own;
-        for Waiting { bytes, mark } in other.first.into_iter().chain(other.rest) {
+        for WaitingFrame { bytes, mark } in other.first.into_iter().chain(other.rest) {
             self.push(bytes, mark);
         }
     }

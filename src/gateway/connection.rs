@@ -6,8 +6,8 @@ use tokio::task::AbortHandle;
 
 use super::backlog::Backlog;
 use super::later::Later;
-use super::places::Place;
-use super::reads::Reads;
+use super::places::ConnectionPlace;
+use super::reads::LongReads;
 use super::rules::Rules;
 use super::session::Session;
 use super::shard::{Arrival, Listed};
@@ -24,11 +24,11 @@ mod writing;
 use commands::Bucket;
 pub use commands::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub(super) use due::Due;
-pub(super) use writing::Written;
+pub(super) use writing::WriteOutcome;
 
 /// Identifies a connection of a shard. A later connection in the same place has another generation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Key {
+pub(super) struct ConnectionKey {
     pub(super) index: usize,
     pub(super) generation: u32,
 }
@@ -36,14 +36,14 @@ pub(super) struct Key {
 /// A connection.
 #[derive(Debug)]
 pub(super) struct Connection<S> {
-    pub(super) key: Key,
+    pub(super) key: ConnectionKey,
     pub(super) wire: Wire,
     pub(super) socket: Rc<S>,
     pub(super) session: Session,
     pub(super) decoder: Decoder,
     pub(super) backlog: Backlog,
     /// Its requests for long answers; `None` before the first.
-    pub(super) reads: Option<Box<Reads>>,
+    pub(super) reads: Option<Box<LongReads>>,
     /// Commands and deliveries that wait for the connect reply.
     pub(super) held: Option<Box<Held>>,
     /// Commands that wait for answers to earlier ones.
@@ -52,7 +52,7 @@ pub(super) struct Connection<S> {
     pub(super) listed: Listed,
     pub(super) closing: bool,
     /// Set when a draining node has chosen the connection to leave. It may stay a little for its answers.
-    pub(super) leaving: Option<Box<Leaving>>,
+    pub(super) leaving: Option<Box<LeavingTicks>>,
     /// Whether the shard discards what the client sends over this socket, because the client broke the framing,
     /// or has a feed. The shard still reads it: closing a socket with unread bytes would destroy the last frame.
     pub(super) deaf: bool,
@@ -64,12 +64,12 @@ pub(super) struct Connection<S> {
     /// Whether the socket was full at the last ping and has taken nothing since.
     pub(super) stuck: bool,
     pub(super) due: Due,
-    _place: Place,
+    _place: ConnectionPlace,
 }
 
 /// The ticks of a connection that leaves a draining node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Leaving {
+pub(super) struct LeavingTicks {
     /// From this tick on, the shard takes no command. Otherwise a client that always has one open would never
     /// leave.
     pub(super) deaf: u64,
@@ -85,7 +85,13 @@ pub(super) struct Held {
 }
 
 impl<S: Socket> Connection<S> {
-    pub(super) fn new(key: Key, arrival: Arrival, socket: S, rules: &Rules, now: u64) -> Self {
+    pub(super) fn new(
+        key: ConnectionKey,
+        arrival: Arrival,
+        socket: S,
+        rules: &Rules,
+        now: u64,
+    ) -> Self {
         let wire = arrival.wire;
         if !wire.answers_pings() {
             // The client's machine confirms what it gets, as long as it is there.

@@ -17,7 +17,7 @@ use super::heads::USUAL_BYTES;
 use super::http::ClientAddress;
 use super::limits::Allowance;
 use super::pages::{check_origin, readable};
-use super::places::{Place, Places};
+use super::places::{ConnectionPlace, ConnectionPlaces};
 use super::post::{Courier, Letterbox};
 use super::refusals::{Cause, Refusals};
 use super::rules::Rules;
@@ -34,7 +34,7 @@ pub(super) struct Door<L: Listener> {
     pub(super) rules: ArcSwap<Rules>,
     pub(super) stats: Arc<GatewayStats>,
     /// Places for clients.
-    pub(super) places: Places,
+    pub(super) places: ConnectionPlaces,
     /// Hands a connection to a shard. False = the queues of all shards are full.
     pub(super) hand_over: HandOver<L>,
     /// Whether the node is behind with the clients that it has let in.
@@ -56,7 +56,7 @@ impl<L: Listener> std::fmt::Debug for Door<L> {
 /// The parameters that clients add to the URL.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Parameters {
+pub(super) struct UrlParameters {
     pub(super) user: Option<Box<str>>,
     pub(super) cf_protocol: Option<String>,
     /// The same parameter under the name that older SDKs use.
@@ -69,7 +69,7 @@ pub(super) struct Parameters {
     pub(super) last_event_id: Option<String>,
 }
 
-impl Parameters {
+impl UrlParameters {
     pub(super) fn of(uri: &Uri) -> Self {
         Query::try_from_uri(uri).map(|Query(parameters)| parameters).unwrap_or_default()
     }
@@ -77,14 +77,14 @@ impl Parameters {
 
 /// A client that may not enter.
 #[derive(Debug)]
-pub(super) struct Refused {
+pub(super) struct RefusedRequest {
     pub(super) status: StatusCode,
     /// `None` if the refusal is counted and logged already, or isn't worth it.
     pub(super) cause: Option<Cause>,
     pub(super) text: String,
 }
 
-impl Refused {
+impl RefusedRequest {
     pub(super) fn new(status: StatusCode, cause: Cause, text: impl Into<String>) -> Self {
         Self { status, cause: Some(cause), text: text.into() }
     }
@@ -139,21 +139,24 @@ pub(super) async fn preflight<L: Listener, K>(
 
 impl<L: Listener> Door<L> {
     /// Whether a page may send this request. Programs may, if they reach the node by one of its names.
-    pub(super) fn check_page(&self, headers: &HeaderMap) -> Result<(), Refused> {
+    pub(super) fn check_page(&self, headers: &HeaderMap) -> Result<(), RefusedRequest> {
         let rules = self.rules.load();
         rules.hosts.check(&rules.origins, headers)?;
         check_origin(&rules.origins, rules.channels.dev, headers)
     }
 
     /// Takes a place for a client, if the node has room and the limits of the client's address allow it.
-    pub(super) fn admit(&self, from: IpAddr) -> Result<(Place, Allowance), Refused> {
+    pub(super) fn admit(
+        &self,
+        from: IpAddr,
+    ) -> Result<(ConnectionPlace, Allowance), RefusedRequest> {
         let place = self.take_place()?;
         Ok((place, self.count(from)?))
     }
 
     /// Counts a client that comes from this address, if the limits of the address allow it.
-    pub(super) fn count(&self, from: IpAddr) -> Result<Allowance, Refused> {
-        self.rules.load().meters.arrive(from).map_err(|over| Refused {
+    pub(super) fn count(&self, from: IpAddr) -> Result<Allowance, RefusedRequest> {
+        self.rules.load().meters.arrive(from).map_err(|over| RefusedRequest {
             status: StatusCode::SERVICE_UNAVAILABLE,
             cause: None,
             text: over.to_string(),
@@ -161,8 +164,9 @@ impl<L: Listener> Door<L> {
     }
 
     /// Takes a place for a client, if the node has room.
-    pub(super) fn take_place(&self) -> Result<Place, Refused> {
-        let full = |cause, text: String| Refused::new(StatusCode::SERVICE_UNAVAILABLE, cause, text);
+    pub(super) fn take_place(&self) -> Result<ConnectionPlace, RefusedRequest> {
+        let full =
+            |cause, text: String| RefusedRequest::new(StatusCode::SERVICE_UNAVAILABLE, cause, text);
         if (self.is_behind)() {
             let text = "this node is busy with clients that connect: try again in some seconds";
             return Err(full(Cause::Busy, text.into()));
@@ -192,12 +196,12 @@ impl<L: Listener> Door<L> {
     }
 
     /// Answers a client that may not enter.
-    pub(super) fn refuse(&self, refused: Refused) -> Response {
+    pub(super) fn refuse(&self, refused: RefusedRequest) -> Response {
         self.refuse_to(false, refused)
     }
 
     /// The same for a client that may be an `EventSource`.
-    pub(super) fn refuse_to(&self, events: bool, refused: Refused) -> Response {
+    pub(super) fn refuse_to(&self, events: bool, refused: RefusedRequest) -> Response {
         self.stats.handshakes_refused.add(1);
         refused.answer_to(events, &self.stats.refusals)
     }

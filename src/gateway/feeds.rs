@@ -12,7 +12,7 @@ use axum::routing::get;
 use bytes::Bytes;
 
 use super::bookmark::Bookmark;
-use super::door::{Door, Parameters, Refused, address, exit, preflight, text};
+use super::door::{Door, RefusedRequest, UrlParameters, address, exit, preflight, text};
 use super::farewell::wants_events;
 use super::pages::readable;
 use super::refusals::Cause;
@@ -84,14 +84,14 @@ async fn first_words<L: Listener>(
     door: &Door<L>,
     head: &Parts,
     body: Body,
-) -> Result<Option<Bytes>, Refused> {
+) -> Result<Option<Bytes>, RefusedRequest> {
     match head.method {
         Method::POST => {
             let meter = door.rules.load().memory.arriving();
             let read = intake::read(body, BODY_BYTES_MAX, meter).await;
             Ok(Some(read.map_err(unread)?).filter(|words| !words.is_empty()))
         }
-        _ => Ok(Parameters::of(&head.uri).cf_connect.map(Bytes::from)),
+        _ => Ok(UrlParameters::of(&head.uri).cf_connect.map(Bytes::from)),
     }
 }
 
@@ -101,18 +101,18 @@ pub(super) fn is_protobuf(headers: &HeaderMap) -> bool {
 }
 
 /// Refuses a request whose body wasn't read to its end.
-pub(super) fn unread(why: UnreadBody) -> Refused {
+pub(super) fn unread(why: UnreadBody) -> RefusedRequest {
     let (status, cause) = match why {
         UnreadBody::Late => (StatusCode::REQUEST_TIMEOUT, Cause::Stale),
         UnreadBody::CutOff => (StatusCode::BAD_REQUEST, Cause::Command),
         UnreadBody::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, Cause::Rate),
         UnreadBody::NoMemory => (StatusCode::SERVICE_UNAVAILABLE, Cause::Memory),
     };
-    Refused::new(status, cause, why.to_string())
+    RefusedRequest::new(status, cause, why.to_string())
 }
 
-pub(super) fn wrong(why: impl Into<String>) -> Refused {
-    Refused::new(StatusCode::BAD_REQUEST, Cause::Command, why)
+pub(super) fn wrong(why: impl Into<String>) -> RefusedRequest {
+    RefusedRequest::new(StatusCode::BAD_REQUEST, Cause::Command, why)
 }
 
 /// Lets a client in when its request is whole. Its address is counted first.
@@ -121,7 +121,7 @@ async fn accept<L: Listener>(
     wire: Wire,
     head: &Parts,
     body: Body,
-) -> Result<Arrival, Refused> {
+) -> Result<Arrival, RefusedRequest> {
     let from = address(&head.extensions);
     let allowance = door.count(from)?;
     let words = first_words(door, head, body).await?;
@@ -140,7 +140,7 @@ async fn accept<L: Listener>(
         }
     };
     let place = door.take_place()?;
-    let Parameters { user: query_user, last_event_id, .. } = Parameters::of(&head.uri);
+    let UrlParameters { user: query_user, last_event_id, .. } = UrlParameters::of(&head.uri);
     let rules = door.rules.load();
     let headers = rules.hooks.keep(&head.headers, from);
     let bookmark = (wire == Wire::OneWayEvents).then(|| {

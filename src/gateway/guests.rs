@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use crate::tasks::lock;
 
 use super::limits::network;
-use super::places::{Place, Places};
+use super::places::{ConnectionPlace, ConnectionPlaces};
 
 /// How often a new stream without a place asks another one to make room, and how long it waits each time. Most requests
 /// take milliseconds.
@@ -27,7 +27,7 @@ const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a stream does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum GuestPhase {
     /// It waits for its first request.
     Fresh,
     /// It waits for the rest of a request.
@@ -45,14 +45,14 @@ pub(super) enum Phase {
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Guests {
-    places: Places,
+    places: ConnectionPlaces,
     book: Mutex<Book>,
 }
 
 #[derive(Debug, Default)]
 struct Book {
     /// The streams of each address, the oldest first.
-    streams: BTreeMap<IpAddr, BTreeMap<u64, Arc<Stream>>>,
+    streams: BTreeMap<IpAddr, BTreeMap<u64, Arc<GuestStream>>>,
     /// The number of the last stream.
     last: u64,
     /// When a stream last waited for a place in vain.
@@ -61,9 +61,9 @@ struct Book {
 
 /// What others know of a stream.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct GuestStream {
     /// What it does, and since when.
-    phase: Mutex<(Phase, Instant)>,
+    phase: Mutex<(GuestPhase, Instant)>,
     /// Told when others need its place.
     leave: Notify,
 }
@@ -75,16 +75,16 @@ pub(super) struct Guest {
     number: u64,
     /// The address for which it counts.
     of: Mutex<IpAddr>,
-    stream: Arc<Stream>,
-    _place: Place,
+    stream: Arc<GuestStream>,
+    _place: ConnectionPlace,
 }
 
 impl Guests {
     pub(super) fn new(places: usize) -> Arc<Self> {
-        Arc::new(Self { places: Places::new(places), book: Mutex::default() })
+        Arc::new(Self { places: ConnectionPlaces::new(places), book: Mutex::default() })
     }
 
-    pub(super) fn places(&self) -> &Places {
+    pub(super) fn places(&self) -> &ConnectionPlaces {
         &self.places
     }
 
@@ -95,8 +95,8 @@ impl Guests {
             Some(place) => place,
             None => self.make_room(of).await?,
         };
-        let phase = Mutex::new((Phase::Fresh, Instant::now()));
-        let stream = Arc::new(Stream { phase, leave: Notify::new() });
+        let phase = Mutex::new((GuestPhase::Fresh, Instant::now()));
+        let stream = Arc::new(GuestStream { phase, leave: Notify::new() });
         let mut book = lock(&self.book);
         book.last += 1;
         let number = book.last;
@@ -109,10 +109,10 @@ impl Guests {
     pub(super) fn has_fresh(&self) -> bool {
         let book = lock(&self.book);
         let mut all = book.streams.values().flat_map(BTreeMap::values);
-        all.any(|stream| stream.phase() == Phase::Fresh)
+        all.any(|stream| stream.phase() == GuestPhase::Fresh)
     }
 
-    async fn make_room(&self, newcomer: IpAddr) -> Option<Place> {
+    async fn make_room(&self, newcomer: IpAddr) -> Option<ConnectionPlace> {
         for _ in 0..TRIES {
             if !self.ask_one_to_leave(newcomer) && self.waits_in_vain() {
                 return None;
@@ -147,7 +147,7 @@ impl Guests {
 }
 
 impl Book {
-    fn strike(&mut self, of: IpAddr, number: u64) -> Option<Arc<Stream>> {
+    fn strike(&mut self, of: IpAddr, number: u64) -> Option<Arc<GuestStream>> {
         let of_one = self.streams.get_mut(&of)?;
         let stream = of_one.remove(&number);
         if of_one.is_empty() {
@@ -157,19 +157,19 @@ impl Book {
     }
 }
 
-impl Stream {
-    pub(super) fn phase(&self) -> Phase {
+impl GuestStream {
+    pub(super) fn phase(&self) -> GuestPhase {
         lock(&self.phase).0
     }
 
     /// Since when the stream has waited for the head of a request; `None` if it doesn't.
     pub(super) fn waits_for_head(&self) -> Option<Instant> {
         let (phase, since) = *lock(&self.phase);
-        matches!(phase, Phase::Fresh | Phase::Idle).then_some(since)
+        matches!(phase, GuestPhase::Fresh | GuestPhase::Idle).then_some(since)
     }
 
     /// Notes what the stream does from here on.
-    pub(super) fn turn(&self, phase: Phase) {
+    pub(super) fn turn(&self, phase: GuestPhase) {
         let mut now = lock(&self.phase);
         *now = (phase, Instant::now());
     }
@@ -179,18 +179,18 @@ impl Stream {
         let (phase, since) = *lock(&self.phase);
         let waited = since.elapsed();
         let may_go = match phase {
-            Phase::Working => false,
-            Phase::Idle => true,
-            Phase::Fresh | Phase::Asking => has_more || waited >= CROWDED_TIMEOUT,
+            GuestPhase::Working => false,
+            GuestPhase::Idle => true,
+            GuestPhase::Fresh | GuestPhase::Asking => has_more || waited >= CROWDED_TIMEOUT,
             // What was asked is done, so the answer matters.
-            Phase::Answering | Phase::Leaving => waited >= CROWDED_TIMEOUT,
+            GuestPhase::Answering | GuestPhase::Leaving => waited >= CROWDED_TIMEOUT,
         };
-        may_go.then_some((phase == Phase::Idle, waited))
+        may_go.then_some((phase == GuestPhase::Idle, waited))
     }
 }
 
 impl Guest {
-    pub(super) fn stream(&self) -> &Arc<Stream> {
+    pub(super) fn stream(&self) -> &Arc<GuestStream> {
         &self.stream
     }
 
@@ -230,7 +230,7 @@ mod tests {
     const GREEDY: [u8; 4] = [10, 0, 0, 1];
     const OTHER: [u8; 4] = [10, 0, 0, 2];
 
-    async fn full(of: &[([u8; 4], Phase)]) -> (Arc<Guests>, Vec<Option<Guest>>) {
+    async fn full(of: &[([u8; 4], GuestPhase)]) -> (Arc<Guests>, Vec<Option<Guest>>) {
         let (guests, mut all) = (Guests::new(of.len()), Vec::new());
         for (from, phase) in of {
             let guest = guests.admit((*from).into()).await.expect("a place");
@@ -263,8 +263,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_address_with_most_streams_makes_room_for_others() {
-        let asking = (GREEDY, Phase::Asking);
-        let (guests, mut all) = full(&[(OTHER, Phase::Asking), asking, asking, asking]).await;
+        let asking = (GREEDY, GuestPhase::Asking);
+        let (guests, mut all) = full(&[(OTHER, GuestPhase::Asking), asking, asking, asking]).await;
         assert_eq!(replaced(&guests, &mut all, GREEDY).await, None, "not for itself");
         assert_eq!(replaced(&guests, &mut all, [10, 0, 0, 3]).await, Some(1));
         assert_eq!(replaced(&guests, &mut all, [10, 0, 0, 4]).await, Some(2));
@@ -275,13 +275,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_streams_go_first_and_those_whose_clients_wait_stay() {
-        let working = (GREEDY, Phase::Working);
+        let working = (GREEDY, GuestPhase::Working);
         let (guests, mut all) =
-            full(&[working, working, (GREEDY, Phase::Answering), (OTHER, Phase::Idle)]).await;
+            full(&[working, working, (GREEDY, GuestPhase::Answering), (OTHER, GuestPhase::Idle)])
+                .await;
         for leaves in [3, 2] {
             assert_eq!(replaced(&guests, &mut all, OTHER).await, Some(leaves));
             let newcomer = all.last().expect("it came").as_ref().expect("it came");
-            newcomer.stream().turn(Phase::Working);
+            newcomer.stream().turn(GuestPhase::Working);
             // The answer isn't read.
             tokio::time::advance(CROWDED_TIMEOUT).await;
         }
@@ -295,7 +296,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_counts_for_the_client_that_its_proxy_names() {
-        let asking = (GREEDY, Phase::Asking);
+        let asking = (GREEDY, GuestPhase::Asking);
         let (guests, mut all) = full(&[asking, asking, asking]).await;
         for (client, guest) in (0..).zip(&all) {
             guest.as_ref().expect("it is there").count_for([10, 1, 0, client].into());

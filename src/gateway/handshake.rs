@@ -11,7 +11,7 @@ use axum::routing::get;
 
 use super::deflate::negotiate;
 use super::dialect::{Farewell, Rejection};
-use super::door::{Door, Parameters, Refused, address, exit};
+use super::door::{Door, RefusedRequest, UrlParameters, address, exit};
 use super::pages::check_origin;
 use super::refusals::Cause;
 use super::shard::Arrival;
@@ -56,7 +56,7 @@ async fn receive<L: Listener>(State(door): State<Arc<Door<L>>>, request: Request
 
 async fn enter<L: Listener>(
     door: Arc<Door<L>>,
-    accepted: Result<(Response, Arrival), Refused>,
+    accepted: Result<(Response, Arrival), RefusedRequest>,
     request: Request,
 ) -> Response {
     match accepted {
@@ -73,11 +73,11 @@ fn accept<L: Listener>(
     door: &Door<L>,
     wire: Wire,
     request: &Request,
-) -> Result<(Response, Arrival), Refused> {
+) -> Result<(Response, Arrival), RefusedRequest> {
     let headers = request.headers();
     let key = handshake_key(headers)?;
     door.check_page(headers)?;
-    let parameters = Parameters::of(request.uri());
+    let parameters = UrlParameters::of(request.uri());
     let (protocol, format) = format(headers, &parameters);
     let wire = match format {
         Format::Protobuf if wire == Wire::Text => Wire::Binary,
@@ -87,7 +87,7 @@ fn accept<L: Listener>(
     let wire = packing.as_ref().map_or(wire, |(packed, _)| *packed);
     let first = parameters.cf_connect.as_deref().filter(|_| wire.is_one_way());
     let commands = first.map(|first| connect_command(first.as_bytes())).transpose();
-    let wrong = |why| Refused::new(StatusCode::BAD_REQUEST, Cause::Command, why);
+    let wrong = |why| RefusedRequest::new(StatusCode::BAD_REQUEST, Cause::Command, why);
     let commands = commands.map_err(wrong)?.unwrap_or_default();
     let from = address(request.extensions());
     let (place, allowance) = door.admit(from)?;
@@ -114,10 +114,11 @@ fn accept<L: Listener>(
 fn accept_foreign<L: Listener>(
     door: &Door<L>,
     request: &Request,
-) -> Result<(Response, Arrival), Refused> {
+) -> Result<(Response, Arrival), RefusedRequest> {
     let (headers, rules) = (request.headers(), door.rules.load());
     let key = handshake_key(headers)?;
-    let gone = || Refused::new(StatusCode::NOT_FOUND, Cause::Protocol, "no app is configured");
+    let gone =
+        || RefusedRequest::new(StatusCode::NOT_FOUND, Cause::Protocol, "no app is configured");
     let mut introduction = rules.reception.as_ref().ok_or_else(gone)?.receive(request.uri());
     rules.hosts.check(&introduction.origins, headers)?;
     if let Err(refused) = check_origin(&introduction.origins, rules.channels.dev, headers) {
@@ -151,12 +152,12 @@ impl<L: Listener> Door<L> {
 }
 
 /// The key of a WebSocket handshake, if the request is one.
-fn handshake_key(headers: &HeaderMap) -> Result<&str, Refused> {
-    upgrade::key(headers).map_err(|no| Refused::new(no.status, Cause::Handshake, no.text))
+fn handshake_key(headers: &HeaderMap) -> Result<&str, RefusedRequest> {
+    upgrade::key(headers).map_err(|no| RefusedRequest::new(no.status, Cause::Handshake, no.text))
 }
 
 /// The subprotocol to name in the answer, and the format that the client wants.
-fn format(headers: &HeaderMap, parameters: &Parameters) -> (Option<&'static str>, Format) {
+fn format(headers: &HeaderMap, parameters: &UrlParameters) -> (Option<&'static str>, Format) {
     let offers = |protocol| lists(headers, header::SEC_WEBSOCKET_PROTOCOL, protocol);
     let asked = [&parameters.cf_protocol, &parameters.format];
     if offers(PROTOCOL_JSON) {
@@ -186,7 +187,7 @@ mod tests {
     #[test]
     fn subprotocols() {
         let offer = |list| headers(&[("sec-websocket-protocol", list)]);
-        let none = Parameters::default();
+        let none = UrlParameters::default();
         let chosen = |headers: &HeaderMap| format(headers, &none);
         assert_eq!(chosen(&HeaderMap::new()), (None, Format::Json));
         let both = offer("centrifuge-protobuf, centrifuge-json");
@@ -195,8 +196,8 @@ mod tests {
         assert_eq!(chosen(&one), (Some(PROTOCOL_PROTOBUF), Format::Protobuf));
         let protobuf = || Some("protobuf".to_owned());
         for asked in [
-            Parameters { cf_protocol: protobuf(), ..Parameters::default() },
-            Parameters { format: protobuf(), ..Parameters::default() },
+            UrlParameters { cf_protocol: protobuf(), ..UrlParameters::default() },
+            UrlParameters { format: protobuf(), ..UrlParameters::default() },
         ] {
             assert_eq!(format(&HeaderMap::new(), &asked), (None, Format::Protobuf), "{asked:?}");
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::guests::Stream;
+use super::guests::GuestStream;
 use crate::memory::{Memory, Meter};
 
 /// Bytes of a request's head. Browsers keep up to 180 cookies of 4 KiB for a site, but hardly any site sets so many; most
@@ -26,7 +26,7 @@ const REST_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Heads<Io> {
     io: Io,
     /// Tells whether a head is read.
-    stream: Arc<Stream>,
+    stream: Arc<GuestStream>,
     memory: Memory,
     /// When the stream began to wait for the present head.
     since: Option<Instant>,
@@ -41,7 +41,7 @@ struct Long {
 }
 
 impl<Io> Heads<Io> {
-    pub(super) fn new(io: Io, stream: Arc<Stream>, memory: Memory) -> Self {
+    pub(super) fn new(io: Io, stream: Arc<GuestStream>, memory: Memory) -> Self {
         Self { io, stream, memory, since: None, bytes: 0, long: None }
     }
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 
-use super::door::{Refused, text};
+use super::door::{RefusedRequest, text};
 use super::refusals::Cause;
 use super::rules::Origins;
 use crate::config::web_origin::serialized;
@@ -28,7 +28,11 @@ pub enum Hosts {
 
 impl Hosts {
     /// Refuses a request that names another host, unless `origins` list its pages. Browsers always name one.
-    pub(super) fn check(self, origins: &Origins, headers: &HeaderMap) -> Result<(), Refused> {
+    pub(super) fn check(
+        self,
+        origins: &Origins,
+        headers: &HeaderMap,
+    ) -> Result<(), RefusedRequest> {
         let host = text(headers, header::HOST);
         if host.is_empty() || self.has(host) || is_listed(origins, host) {
             return Ok(());
@@ -37,7 +41,7 @@ impl Hosts {
             "in development mode, everybody can be every user, so clients may not reach this node as {host:?}: use \
              its IP address, or list the origin of that host in `client.allowed_origins`"
         );
-        Err(Refused::new(StatusCode::FORBIDDEN, Cause::Origin, text))
+        Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, text))
     }
 
     fn has(self, host: &str) -> bool {

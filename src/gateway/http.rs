@@ -24,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 use super::body::Ending;
 use super::exit::Exit;
 use super::farewell::farewell;
-use super::guests::{Guest, Guests, Phase};
+use super::guests::{Guest, GuestPhase, Guests};
 use super::heads::{HEAD_BYTES_MAX, Heads};
-use super::places::Places;
+use super::places::ConnectionPlaces;
 use super::proxies::client_address;
 use super::refusals::Cause;
 use super::socket::Listener;
@@ -55,7 +55,7 @@ pub(super) struct Entrance {
     /// Proxies that are trusted to name a client's address.
     proxies: ArcSwap<Vec<Network>>,
     /// Places for streams that are turned away.
-    farewells: Places,
+    farewells: ConnectionPlaces,
     /// How long a stream is kept for its next request.
     keep_alive: Duration,
     /// Counts long heads of requests.
@@ -125,7 +125,7 @@ impl Entrance {
             stats,
             guests: Guests::new(places),
             proxies: ArcSwap::default(),
-            farewells: Places::new(farewells),
+            farewells: ConnectionPlaces::new(farewells),
             keep_alive,
             memory,
             stop: CancellationToken::new(),
@@ -258,17 +258,17 @@ async fn speak<Io>(
             }
             () = silent.as_mut() => break Ok(()),
             () = guest.asked_to_leave() => match guest.stream().phase() {
-                Phase::Idle => {
-                    guest.stream().turn(Phase::Leaving);
+                GuestPhase::Idle => {
+                    guest.stream().turn(GuestPhase::Leaving);
                     std::pin::Pin::new(&mut connection).graceful_shutdown();
                 }
-                Phase::Asking => {
+                GuestPhase::Asking => {
                     let io = connection.into_parts().io.into_inner().into_inner();
                     return entrance.turn_away(io, true);
                 }
                 // It has got the rest of the request meanwhile.
-                Phase::Working => {}
-                Phase::Fresh | Phase::Answering | Phase::Leaving => break Ok(()),
+                GuestPhase::Working => {}
+                GuestPhase::Fresh | GuestPhase::Answering | GuestPhase::Leaving => break Ok(()),
             },
             () = closed.as_mut(), if !leaving => {
                 leaving = true;
@@ -297,11 +297,11 @@ fn answer(
     let stream = guest.stream().clone();
     let (whole, read) = (stream.clone(), stream.clone());
     let is_whole = request.body().is_end_stream();
-    stream.turn(if is_whole { Phase::Working } else { Phase::Asking });
+    stream.turn(if is_whole { GuestPhase::Working } else { GuestPhase::Asking });
     let request = request.map(|body| {
         Ending::new(body, move || {
-            if whole.phase() == Phase::Asking {
-                whole.turn(Phase::Working);
+            if whole.phase() == GuestPhase::Asking {
+                whole.turn(GuestPhase::Working);
             }
         })
     });
@@ -310,8 +310,8 @@ fn answer(
         let answer = answer.await?;
         // An answer of unknown length goes on as long as the node has something to tell.
         if answer.body().size_hint().exact().is_some() {
-            stream.turn(Phase::Answering);
+            stream.turn(GuestPhase::Answering);
         }
-        Ok(answer.map(|body| Body::new(Ending::new(body, move || read.turn(Phase::Idle)))))
+        Ok(answer.map(|body| Body::new(Ending::new(body, move || read.turn(GuestPhase::Idle)))))
     }
 }

@@ -16,12 +16,12 @@ pub(super) struct Hub<C, K, V> {
 struct Subscribers<K, V> {
     list: Vec<(K, V)>,
     /// Boxed, since most channels have none.
-    index: Option<Box<Index<K>>>,
+    index: Option<Box<SubscriberIndex<K>>>,
 }
 
 /// Each subscriber's place in the list.
 #[derive(Debug)]
-struct Index<K>(HashMap<K, usize>);
+struct SubscriberIndex<K>(HashMap<K, usize>);
 
 impl<C, K, V> Default for Hub<C, K, V> {
     fn default() -> Self {
@@ -64,7 +64,7 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
             }
             None if self.list.len() >= INDEX_FROM => {
                 let index = self.list.iter().enumerate().map(|(n, e)| (e.0, n)).collect();
-                self.index = Some(Box::new(Index(index)));
+                self.index = Some(Box::new(SubscriberIndex(index)));
             }
             None => {}
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
-use super::shard::Order;
+use super::shard::ShardOrder;
 use super::socket::Transport;
 use crate::protocol::ids::ClientId;
 
@@ -30,7 +30,7 @@ pub struct Laggard {
 
 /// The clients that a search finds, and for how long it kept the threads that serve clients.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct FoundLaggards {
     /// The slowest clients first.
     pub laggards: Vec<Laggard>,
     /// The time that the search took on these threads.
@@ -38,7 +38,7 @@ pub struct Found {
 }
 
 /// Searches all connections of a node.
-pub type Search = Arc<dyn Fn() -> BoxFuture<'static, Found> + Send + Sync>;
+pub type Search = Arc<dyn Fn() -> BoxFuture<'static, FoundLaggards> + Send + Sync>;
 
 /// The answer of a shard that has looked at some connections.
 #[derive(Debug)]
@@ -50,18 +50,18 @@ pub(super) struct Looked {
 }
 
 /// A search through the connections of these shards.
-pub(super) fn search<T: Transport>(shards: Vec<mpsc::Sender<Order<T>>>) -> Search {
+pub(super) fn search<T: Transport>(shards: Vec<mpsc::Sender<ShardOrder<T>>>) -> Search {
     Arc::new(move || Box::pin(search_all(shards.clone())))
 }
 
-async fn search_all<T: Transport>(shards: Vec<mpsc::Sender<Order<T>>>) -> Found {
-    let mut found = Found::default();
+async fn search_all<T: Transport>(shards: Vec<mpsc::Sender<ShardOrder<T>>>) -> FoundLaggards {
+    let mut found = FoundLaggards::default();
     for shard in shards {
         let mut next = Some(0);
         while let Some(from) = next {
             let (tell, told) = oneshot::channel();
             // A shard that has ended, or is too busy to take an order, has none to tell.
-            if shard.try_send(Order::Search(from, tell)).is_err() {
+            if shard.try_send(ShardOrder::Search(from, tell)).is_err() {
                 break;
             }
             let Ok(looked) = told.await else { break };

@@ -37,7 +37,7 @@ mod rate;
 use namespaces::Namespaces;
 pub use over::Over;
 use over::{What, Whose};
-use rate::{Flow, Rate};
+use rate::{Rate, Rates};
 
 /// With fewer meters, the gateway doesn't look for idle ones.
 const SWEEP_LEN_MIN: usize = 1024;
@@ -56,7 +56,7 @@ pub struct Quotas {
 /// Counts what each user and address sends to this node, and what each namespace gets.
 #[derive(Debug)]
 pub struct Meters {
-    limits: ArcSwap<Limits>,
+    limits: ArcSwap<PresentLimits>,
     started: Instant,
     connects: Rate,
     refusals: Arc<Refusals>,
@@ -65,7 +65,7 @@ pub struct Meters {
 
 /// The limits that hold now.
 #[derive(Debug)]
-struct Limits {
+struct PresentLimits {
     quotas: Quotas,
     namespaces: Namespaces,
 }
@@ -74,18 +74,18 @@ struct Limits {
 /// as many again that are idle.
 #[derive(Debug, Default)]
 struct People {
-    meters: HashMap<Subject, Arc<Meter>>,
+    meters: HashMap<Subject, Arc<SubjectMeter>>,
     sweep_len: usize,
 }
 
 /// Counts the connections of one user or address, and what they send. It outlives them until its rates have
 /// recovered: otherwise, connecting again would reset them.
 #[derive(Debug)]
-struct Meter {
+struct SubjectMeter {
     subject: Subject,
     connections: AtomicU32,
     connects: Rate,
-    flow: Flow,
+    flow: Rates,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -103,14 +103,14 @@ pub struct Allowance(Option<Box<Seats>>);
 #[derive(Debug)]
 struct Seats {
     meters: Arc<Meters>,
-    address: Option<Arc<Meter>>,
-    user: Option<Arc<Meter>>,
-    app: Option<Arc<Meter>>,
+    address: Option<Arc<SubjectMeter>>,
+    user: Option<Arc<SubjectMeter>>,
+    app: Option<Arc<SubjectMeter>>,
 }
 
 impl Meters {
     pub(super) fn new(quotas: Quotas, channels: &Channels, refusals: Arc<Refusals>) -> Self {
-        let limits = Limits { quotas, namespaces: Namespaces::new(channels) };
+        let limits = PresentLimits { quotas, namespaces: Namespaces::new(channels) };
         Self {
             limits: ArcSwap::from_pointee(limits),
             started: Instant::now(),
@@ -123,7 +123,8 @@ impl Meters {
     /// Sets other limits. Connections and commands of users and addresses still count. A connection that came
     /// when nothing was limited isn't counted.
     pub(super) fn set_limits(&self, quotas: Quotas, channels: &Channels) {
-        self.limits.store(Arc::new(Limits { quotas, namespaces: Namespaces::new(channels) }));
+        self.limits
+            .store(Arc::new(PresentLimits { quotas, namespaces: Namespaces::new(channels) }));
     }
 
     /// Lets a connection in from an address.
@@ -167,7 +168,7 @@ impl Meters {
     }
 
     /// Counts a new connection of a user, address or app.
-    fn enter(&self, subject: Subject, quota: &Quota) -> Result<Arc<Meter>, Over> {
+    fn enter(&self, subject: Subject, quota: &Quota) -> Result<Arc<SubjectMeter>, Over> {
         let now = self.now();
         let meter = lock(&self.people).meter(subject, now);
         if !meter.connects.take(now, quota.connects_per_second) {
@@ -182,7 +183,7 @@ impl Meters {
     }
 
     /// Counts the end of a connection.
-    fn leave(&self, meter: Arc<Meter>) {
+    fn leave(&self, meter: Arc<SubjectMeter>) {
         meter.connections.fetch_sub(1, Ordering::Relaxed);
         let subject = meter.subject.clone();
         drop(meter);
@@ -203,7 +204,7 @@ impl Meters {
         })
     }
 
-    fn over(&self, meter: &Meter, what: What, max: u32) -> Over {
+    fn over(&self, meter: &SubjectMeter, what: What, max: u32) -> Over {
         let whose = match meter.subject {
             Subject::User(_) => Whose::User,
             Subject::Address(_) => Whose::Address,
@@ -224,14 +225,14 @@ impl Meters {
 }
 
 impl People {
-    fn meter(&mut self, subject: Subject, now: u64) -> Arc<Meter> {
+    fn meter(&mut self, subject: Subject, now: u64) -> Arc<SubjectMeter> {
         if self.meters.len() >= self.sweep_len.max(SWEEP_LEN_MIN) {
             self.meters.retain(|_, meter| !is_idle(meter, now));
             self.sweep_len = 2 * self.meters.len();
             self.meters.shrink_to(self.sweep_len);
         }
         let meter = self.meters.entry(subject);
-        meter.or_insert_with_key(|subject| Arc::new(Meter::new(subject.clone()))).clone()
+        meter.or_insert_with_key(|subject| Arc::new(SubjectMeter::new(subject.clone()))).clone()
     }
 
     fn forget(&mut self, subject: &Subject, now: u64) {
@@ -254,14 +255,14 @@ pub fn network(ip: IpAddr) -> IpAddr {
 }
 
 /// Whether no connection uses the meter, and a new meter would allow no more than this one.
-fn is_idle(meter: &Arc<Meter>, now: u64) -> bool {
+fn is_idle(meter: &Arc<SubjectMeter>, now: u64) -> bool {
     let rates = [&meter.connects, &meter.flow.commands, &meter.flow.publications];
     Arc::strong_count(meter) == 1 && rates.iter().all(|rate| rate.is_rested(now))
 }
 
-impl Meter {
+impl SubjectMeter {
     fn new(subject: Subject) -> Self {
-        let (connects, flow) = (Rate::default(), Flow::default());
+        let (connects, flow) = (Rate::default(), Rates::default());
         Self { subject, connections: AtomicU32::new(0), connects, flow }
     }
 }
@@ -327,7 +328,7 @@ impl Seats {
     fn take(
         &self,
         what: What,
-        rate: fn(&Flow) -> &Rate,
+        rate: fn(&Rates) -> &Rate,
         per_second: fn(&Quota) -> u32,
     ) -> Result<(), Over> {
         let Quotas { user, address, .. } = self.meters.limits.load().quotas;

@@ -72,8 +72,8 @@ pub use post::{Courier, Letter, Letterbox, Receipt};
 pub use reads::ANSWER_BYTES_MAX;
 pub use refusals::{Cause, Incident, Line, Minute, Refusals, excerpt};
 pub use rules::{
-    CHANNELS_MAX, COMMAND_BYTES_MAX, ClientLiberties, ConfigError, GatewayConfig,
-    HISTORY_BYTES_MAX, HISTORY_MAX, Limits, Origins, REQUESTS_MAX, Threading, Times,
+    CHANNELS_MAX, COMMAND_BYTES_MAX, ClientLiberties, GatewayConfig, HISTORY_BYTES_MAX,
+    HISTORY_MAX, Limits, Origins, REQUESTS_MAX, RulesError, Threading, Times,
 };
 pub use stats::{Count, GatewayStats};
 pub use turnstile::{Pass, TurnedAway, Turnstile};
@@ -81,9 +81,9 @@ pub use turnstile::{Pass, TurnedAway, Turnstile};
 use door::Door;
 use http::Entrance;
 use loads::Loads;
-use places::Places;
+use places::ConnectionPlaces;
 use rules::{FAREWELLS_MAX, http_places};
-use shard::{ACCEPT_QUEUE_LEN, Accepted, Order, ShardSeed};
+use shard::{ACCEPT_QUEUE_LEN, Accepted, ShardOrder, ShardSeed};
 use socket::{Listener, Transport};
 
 /// With more events waiting for the cores, the gateway lets no further client in. The cores handle this many
@@ -118,7 +118,7 @@ impl Threads {
 pub enum StartError {
     /// The configuration contradicts itself.
     #[error(transparent)]
-    Config(#[from] ConfigError),
+    Config(#[from] RulesError),
     /// A shard got no thread, or no runtime on it.
     #[error("a shard has no thread to run on: {0}")]
     Thread(#[from] std::io::Error),
@@ -136,7 +136,7 @@ pub struct Routes {
 /// A running gateway.
 #[derive(Debug)]
 pub struct Gateway<L: Listener> {
-    shards: Vec<mpsc::Sender<Order<L::Transport>>>,
+    shards: Vec<mpsc::Sender<ShardOrder<L::Transport>>>,
     stats: Arc<GatewayStats>,
     door: Arc<Door<L>>,
     moves: Arc<Moves>,
@@ -190,7 +190,7 @@ impl<L: Listener> Gateway<L> {
             }
         }
         let door = Door::<L> {
-            places: Places::new(rules.limits.connections_max),
+            places: ConnectionPlaces::new(rules.limits.connections_max),
             stats: stats.clone(),
             hand_over: Box::new(hand_over(shards.clone(), loads)),
             is_behind: Box::new(is_behind(shards.clone(), core)),
@@ -242,7 +242,7 @@ impl<L: Listener> Gateway<L> {
 
     /// Goes by the channels, rights, tokens, origins and limits of another configuration. The rest of it
     /// doesn't count. Clients stay connected and subscribed, and their next commands are checked anew.
-    pub async fn reload(&self, config: GatewayConfig) -> Result<(), ConfigError> {
+    pub async fn reload(&self, config: GatewayConfig) -> Result<(), RulesError> {
         let even_out = config.even_out;
         let rules = Arc::new(self.door.rules.load().renewed(config)?);
         self.moves.allow(even_out);
@@ -250,7 +250,7 @@ impl<L: Listener> Gateway<L> {
         self.door.rules.store(rules.clone());
         for shard in &self.shards {
             // An error means that the shard has ended already.
-            let _ended = shard.send(Order::Follow(rules.clone())).await;
+            let _ended = shard.send(ShardOrder::Follow(rules.clone())).await;
         }
         Ok(())
     }
@@ -301,7 +301,7 @@ impl<L: Listener> Gateway<L> {
         self.entrances.0.close();
         for shard in &self.shards {
             // An error means that the shard has ended already.
-            let _ended = shard.send(Order::Drain(over)).await;
+            let _ended = shard.send(ShardOrder::Drain(over)).await;
         }
         // The first pause is for streams that wait to be accepted.
         loop {
@@ -317,7 +317,7 @@ impl<L: Listener> Gateway<L> {
         self.entrances.0.close();
         self.entrances.1.iter().for_each(|entrance| entrance.close());
         for shard in self.shards.drain(..) {
-            let _ended = shard.send(Order::Stop).await;
+            let _ended = shard.send(ShardOrder::Stop).await;
         }
         while self.ended.recv().await.is_some() {}
     }
@@ -325,11 +325,11 @@ impl<L: Listener> Gateway<L> {
 
 /// Hands a client to the shard that should have the next one, or, if that shard's queue is full, to another.
 fn hand_over<T: Transport>(
-    shards: Vec<mpsc::Sender<Order<T>>>,
+    shards: Vec<mpsc::Sender<ShardOrder<T>>>,
     loads: Loads,
 ) -> impl Fn(Accepted<T>) -> bool + Send + Sync {
     move |accepted| {
-        let mut order = Order::Accept(accepted);
+        let mut order = ShardOrder::Accept(accepted);
         for shard in loads.order() {
             let load = loads.of(shard);
             load.add();
@@ -346,14 +346,14 @@ fn hand_over<T: Transport>(
 }
 
 /// Hands letters to the shards that their sessions name.
-fn letterbox<T: Transport>(shards: Vec<mpsc::Sender<Order<T>>>) -> Letterbox {
+fn letterbox<T: Transport>(shards: Vec<mpsc::Sender<ShardOrder<T>>>) -> Letterbox {
     Arc::new(move |letter, receipt| {
         let Some(shard) = shards.get(usize::from(letter.session.0 as u16)) else {
             return receipt(false);
         };
         if let Err(mpsc::error::TrySendError::Full(back) | mpsc::error::TrySendError::Closed(back)) =
-            shard.try_send(Order::Take(letter, receipt))
-            && let Order::Take(_, receipt) = back
+            shard.try_send(ShardOrder::Take(letter, receipt))
+            && let ShardOrder::Take(_, receipt) = back
         {
             receipt(false);
         }
@@ -363,11 +363,11 @@ fn letterbox<T: Transport>(shards: Vec<mpsc::Sender<Order<T>>>) -> Letterbox {
 /// Whether the node is behind with clients that it let in: every shard has many waiting, or the cores have.
 /// Each new client asks the cores something.
 fn is_behind<T: Transport>(
-    shards: Vec<mpsc::Sender<Order<T>>>,
+    shards: Vec<mpsc::Sender<ShardOrder<T>>>,
     core: CoreSender,
 ) -> impl Fn() -> bool + Send + Sync {
     move || {
-        let waits = |shard: &mpsc::Sender<Order<T>>| shard.capacity() < ACCEPT_QUEUE_LEN / 2;
+        let waits = |shard: &mpsc::Sender<ShardOrder<T>>| shard.capacity() < ACCEPT_QUEUE_LEN / 2;
         core.waiting() > CORE_WAITING_MAX || shards.iter().all(waits)
     }
 }

@@ -4,7 +4,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 
-use super::door::{Refused, text};
+use super::door::{RefusedRequest, text};
 use super::hosts::is_loopback;
 use super::refusals::Cause;
 use super::rules::Origins;
@@ -16,7 +16,7 @@ pub(super) fn check_origin(
     origins: &Origins,
     dev: bool,
     headers: &HeaderMap,
-) -> Result<(), Refused> {
+) -> Result<(), RefusedRequest> {
     let Some(written) = headers.get(header::ORIGIN) else { return Ok(()) };
     let written = String::from_utf8_lossy(written.as_bytes());
     let host = text(headers, header::HOST);
@@ -35,7 +35,7 @@ pub(super) fn check_origin(
         "pages of {written:?} may not connect to {host:?}: they are of another host, and \
         `client.allowed_origins` doesn't name them"
     );
-    Err(Refused::new(StatusCode::FORBIDDEN, Cause::Origin, text))
+    Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, text))
 }
 
 /// Lets the page that sent the request read the answer, also if the browser sends cookies with the request, as

@@ -5,18 +5,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Counts places in use.
 #[derive(Debug, Clone)]
-pub(super) struct Places {
+pub(super) struct ConnectionPlaces {
     free: Arc<Semaphore>,
     max: usize,
 }
 
 /// A place in use; dropping it gives it back.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ConnectionPlace {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Places {
+impl ConnectionPlaces {
     pub(super) fn new(max: usize) -> Self {
         let max = max.min(Semaphore::MAX_PERMITS);
         Self { free: Arc::new(Semaphore::new(max)), max }
@@ -38,14 +38,14 @@ impl Places {
     }
 
     /// Takes a place unless all are in use.
-    pub(super) fn take(&self) -> Option<Place> {
-        self.free.clone().try_acquire_owned().ok().map(|_permit| Place { _permit })
+    pub(super) fn take(&self) -> Option<ConnectionPlace> {
+        self.free.clone().try_acquire_owned().ok().map(|_permit| ConnectionPlace { _permit })
     }
 
     /// Waits for a place. Cancel-safe.
-    pub(super) async fn wait(&self) -> Place {
+    pub(super) async fn wait(&self) -> ConnectionPlace {
         let permit = self.free.clone().acquire_owned().await;
-        Place { _permit: permit.expect("the semaphore is never closed") }
+        ConnectionPlace { _permit: permit.expect("the semaphore is never closed") }
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn places_run_out_and_come_back() {
-        let places = Places::new(3);
+        let places = ConnectionPlaces::new(3);
         let first = places.take().expect("free");
         assert!(places.taken() == 1 && !places.are_scarce());
         let _others = [places.take().expect("free"), places.take().expect("free")];

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use tokio::sync::oneshot;
 
-use super::door::{Door, Refused, preflight};
+use super::door::{Door, RefusedRequest, preflight};
 use super::feeds::{BODY_BYTES_MAX, is_protobuf, unread, wrong};
 use super::pages::readable;
 use super::socket::Listener;
@@ -98,7 +98,7 @@ struct Posted<'a> {
 type Opened = (String, String, Bytes);
 
 /// Reads a request.
-fn open(protobuf: bool, body: &[u8]) -> Result<Opened, Refused> {
+fn open(protobuf: bool, body: &[u8]) -> Result<Opened, RefusedRequest> {
     if protobuf {
         let Emulation { node, session, data } = Emulation::read(body).map_err(wrong)?;
         return Ok((node.into(), session.into(), Bytes::copy_from_slice(data)));
@@ -143,7 +143,11 @@ async fn take<L: Listener>(
     readable(&head.headers, answer)
 }
 
-async fn deliver<L: Listener>(door: &Door<L>, protobuf: bool, body: Body) -> Result<(), Refused> {
+async fn deliver<L: Listener>(
+    door: &Door<L>,
+    protobuf: bool,
+    body: Body,
+) -> Result<(), RefusedRequest> {
     let meter = door.rules.load().memory.arriving();
     let read = intake::read_most(body, BODY_BYTES_MAX, meter).await;
     let (body, is_whole) = read.map_err(unread)?;
@@ -155,7 +159,8 @@ async fn deliver<L: Listener>(door: &Door<L>, protobuf: bool, body: Body) -> Res
     if is_whole && commands.is_empty() {
         return Err(wrong("the request has no commands"));
     }
-    let refused = |status, text: &str| Refused { status, cause: None, text: text.to_owned() };
+    let refused =
+        |status, text: &str| RefusedRequest { status, cause: None, text: text.to_owned() };
     let gone = || refused(StatusCode::NOT_FOUND, "this connection is gone: connect again");
     let (node, client) = place(&node).ok_or_else(gone)?;
     let session = session.parse().map_err(|_| gone())?;

@@ -15,7 +15,7 @@ const EXPECTED_BYTES_MIN: usize = AHEAD_BYTES / 10;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(super) struct LongReads {
     under_way: usize,
     waiting: VecDeque<Asked>,
     /// Bytes expected of the next answer, estimated from earlier ones. Most answers are far shorter than the
@@ -23,13 +23,13 @@ pub(super) struct Reads {
     expected: usize,
 }
 
-impl Default for Reads {
+impl Default for LongReads {
     fn default() -> Self {
         Self { under_way: 0, waiting: VecDeque::new(), expected: HISTORY_BYTES_MAX }
     }
 }
 
-impl Reads {
+impl LongReads {
     /// Whether the answer to such a request can be long.
     pub(super) fn concern(expects: &Expects) -> bool {
         matches!(expects, Expects::Long(_))

@@ -116,7 +116,7 @@ causes! {
 /// Counts refusals and logs them.
 #[derive(Debug)]
 pub struct Refusals {
-    causes: Vec<Refused>,
+    causes: Vec<CauseCount>,
     incidents: Incidents,
     unused: Mutex<Causes>,
     /// Which mistakes have had a line, whoever made them.
@@ -124,7 +124,7 @@ pub struct Refusals {
 }
 
 #[derive(Debug, Default)]
-struct Refused {
+struct CauseCount {
     count: AtomicU64,
     minute: Mutex<Minute<String>>,
 }
@@ -148,7 +148,7 @@ pub fn excerpt(mut detail: String) -> String {
 
 impl Default for Refusals {
     fn default() -> Self {
-        let causes = Cause::ALL.iter().map(|_| Refused::default()).collect();
+        let causes = Cause::ALL.iter().map(|_| CauseCount::default()).collect();
         Self {
             causes,
             incidents: Incidents::default(),

@@ -122,7 +122,7 @@ pub struct Threading {
 
 /// A gateway's configuration contradicts itself.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum ConfigError {
+pub enum RulesError {
     /// SDKs count pings in whole seconds and expect the next one in time.
     #[error(
         "pong_timeout ({pong:?}) must be shorter than ping_interval ({ping:?}), which must be whole seconds"
@@ -165,10 +165,10 @@ impl GatewayConfig {
         }
     }
 
-    pub(super) fn rules(mut self) -> Result<Rules, ConfigError> {
+    pub(super) fn rules(mut self) -> Result<Rules, RulesError> {
         let Times { ping_interval: ping, pong_timeout: pong, .. } = self.times;
         if pong >= ping || ping.subsec_nanos() != 0 {
-            return Err(ConfigError::Times { pong, ping });
+            return Err(RulesError::Times { pong, ping });
         }
         self.take_secret()?;
         let refusals = Arc::<Refusals>::default();
@@ -177,9 +177,9 @@ impl GatewayConfig {
     }
 
     /// Puts the secret among the keys.
-    fn take_secret(&mut self) -> Result<(), ConfigError> {
+    fn take_secret(&mut self) -> Result<(), RulesError> {
         match self.token_secret.take().as_deref() {
-            Some([]) => return Err(ConfigError::EmptySecret),
+            Some([]) => return Err(RulesError::EmptySecret),
             // Most tokens are signed with it, so it is tried first.
             Some(secret) => self.tokens.keys.insert(0, Key::hs256(secret)),
             None => {}
@@ -291,7 +291,7 @@ impl Deref for Rules {
 impl Rules {
     /// These rules with everything from `config` that may change while clients are connected: channels,
     /// rights, tokens, origins, proxies, bounds and quotas. All that is counted goes on.
-    pub(super) fn renewed(&self, mut config: GatewayConfig) -> Result<Self, ConfigError> {
+    pub(super) fn renewed(&self, mut config: GatewayConfig) -> Result<Self, RulesError> {
         config.take_secret()?;
         self.meters.set_limits(config.quotas, &config.channels);
         let config = GatewayConfig {

@@ -56,11 +56,11 @@ pub(super) use hooks::{Inquiry, Matter};
 use inquiries::Inquiries;
 use login::Login;
 use orders::About;
-use refusal::{Code, Refusal, channel, limited, namespace, switched_off};
-use requests::Requests;
+use refusal::{Code, CommandRefusal, channel, limited, namespace, switched_off};
+use requests::OpenRequests;
 pub(super) use subscription::Kind;
-use subscription::{Last, State, Subscription, Wanted};
-use subscriptions::Subscriptions;
+use subscription::{ClientSubscription, Last, SubscriptionState, WantedPublications};
+use subscriptions::ClientSubscriptions;
 pub(super) use wishes::{Sieve, Wishes};
 
 /// One connection.
@@ -71,9 +71,9 @@ pub(super) struct Session {
     phase: Phase,
     pub(super) login: Login,
     about: About,
-    pub(super) subscriptions: Subscriptions,
+    pub(super) subscriptions: ClientSubscriptions,
     assignments: Assignments,
-    pub(super) requests: Requests,
+    pub(super) requests: OpenRequests,
     pub(super) inquiries: Inquiries,
     /// Whether pings are WebSocket's own. The connect reply then announces no others.
     pub(super) frame_pings: bool,
@@ -120,9 +120,9 @@ impl Session {
             phase: Phase::New,
             login: Login::new(query_user),
             about: About::nothing(),
-            subscriptions: Subscriptions::default(),
+            subscriptions: ClientSubscriptions::default(),
             assignments: Assignments::default(),
-            requests: Requests::default(),
+            requests: OpenRequests::default(),
             inquiries: Inquiries::default(),
             frame_pings: false,
             bookmark: None,
@@ -168,8 +168,8 @@ impl Session {
             return self.inquiries.forget_command();
         }
         let refusal = match id {
-            0 => Refusal::because(Disconnect::BadRequest, why),
-            _ => Refusal::because(ErrorCode::BadRequest, why),
+            0 => CommandRefusal::because(Disconnect::BadRequest, why),
+            _ => CommandRefusal::because(ErrorCode::BadRequest, why),
         };
         refusal.note(&scene.rules.refusals, &self.info.user);
         if !matches!(self.phase, Phase::Failed) {
@@ -188,7 +188,7 @@ impl Session {
     ) {
         let most = scene.rules.bounds.message_max.0;
         let why = format!("the command has {bytes} bytes; at most {most} are allowed");
-        let refusal = Refusal::because(ErrorCode::LimitExceeded, why);
+        let refusal = CommandRefusal::because(ErrorCode::LimitExceeded, why);
         refusal.note(&scene.rules.refusals, &self.info.user);
         if id != 0 && !matches!(self.phase, Phase::Failed) {
             effects.refuse(id, refusal);
@@ -209,14 +209,15 @@ impl Session {
             (Phase::Failed, _) => return,
             (Phase::New, Method::Nothing) if is_old => {
                 let why = "version 1; use npm centrifuge 3 or later";
-                let refusal = Refusal::of(Disconnect::InappropriateProtocol, why, Cause::Protocol);
+                let refusal =
+                    CommandRefusal::of(Disconnect::InappropriateProtocol, why, Cause::Protocol);
                 refusal.note(&scene.rules.refusals, &self.info.user);
                 return effects.refuse(id, refusal);
             }
             _ => Some("the first command must be connect"),
         };
         let done = match broken {
-            Some(why) => Err(Refusal::because(Disconnect::BadRequest, why)),
+            Some(why) => Err(CommandRefusal::because(Disconnect::BadRequest, why)),
             None => self.carry_out(id, method, scene, effects),
         };
         if let Err(refusal) = done {
@@ -232,7 +233,7 @@ impl Session {
         method: Method<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         // A command that comes again with its answer has been counted.
         if !self.inquiries.has_answer() {
             let allowed = self.allowance.request(&method);
@@ -267,9 +268,10 @@ impl Session {
                 effects.pong = true;
                 Ok(())
             }
-            Method::Nothing => {
-                Err(Refusal::because(ErrorCode::MethodNotFound, "no command of this name is known"))
-            }
+            Method::Nothing => Err(CommandRefusal::because(
+                ErrorCode::MethodNotFound,
+                "no command of this name is known",
+            )),
         }
     }
 

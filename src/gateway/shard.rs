@@ -12,10 +12,10 @@ use crate::mailbox::ShardMessage;
 use crate::protocol::channel::ChannelOptions;
 use crate::protocol::codes::Disconnect;
 
-use super::connection::Key;
+use super::connection::ConnectionKey;
 use super::deflate;
 use super::loads::Load;
-use super::reads::Reads;
+use super::reads::LongReads;
 use super::refusals::Cause;
 use super::rules::Rules;
 use super::session::{Effects, Expects, Scene, Session};
@@ -51,11 +51,11 @@ use connections::Connections;
 use lapses::Lapses;
 use leavers::Leavers;
 use members::{MemberLists, Newcomer};
-pub(super) use orders::{Accepted, Arrival, Order, ShardSeed};
+pub(super) use orders::{Accepted, Arrival, ShardOrder, ShardSeed};
 use post::Addressees;
-use requests::Requests;
+use requests::CoreRequests;
 use slow::Shedding;
-use subscriptions::Subscriptions;
+use subscriptions::ShardSubscriptions;
 pub(super) use write_queue::Listed;
 use write_queue::WriteQueue;
 
@@ -79,11 +79,11 @@ pub(super) struct Shard<S> {
     stats: Arc<GatewayStats>,
     load: Arc<Load>,
     connections: Connections<S>,
-    subscriptions: Subscriptions,
+    subscriptions: ShardSubscriptions,
     members: MemberLists,
-    requests: Requests,
+    requests: CoreRequests,
     addressees: Addressees,
-    wheel: Wheel<Key>,
+    wheel: Wheel<ConnectionKey>,
     queue: WriteQueue,
     unsent: Unsent,
     unfinished: Unfinished,
@@ -93,7 +93,7 @@ pub(super) struct Shard<S> {
     read_buffer: Vec<u8>,
 }
 
-type Shared<S> = Rc<RefCell<Shard<S>>>;
+type SharedShard<S> = Rc<RefCell<Shard<S>>>;
 type WeakShard<S> = Weak<RefCell<Shard<S>>>;
 
 impl<T: Transport> ShardSeed<T> {
@@ -114,25 +114,25 @@ impl<T: Transport> ShardSeed<T> {
                     shard.borrow_mut().handle_batch(&mut batch, overflowed);
                 }
                 order = self.orders.recv() => match order {
-                    Some(Order::Accept(accepted)) => shard.borrow_mut().accept(accepted),
-                    Some(Order::Take(letter, receipt)) => {
+                    Some(ShardOrder::Accept(accepted)) => shard.borrow_mut().accept(accepted),
+                    Some(ShardOrder::Take(letter, receipt)) => {
                         shard.borrow_mut().take_letter(&letter, receipt);
                     }
-                    Some(Order::Search(from, tell)) => {
+                    Some(ShardOrder::Search(from, tell)) => {
                         // Nobody may wait any more.
                         let _gone = tell.send(shard.borrow().connections.laggards(from));
                     }
-                    Some(Order::List(channel, tell)) => {
+                    Some(ShardOrder::List(channel, tell)) => {
                         let shard = shard.borrow();
                         let subscribers = shard.subscriptions.hub.subscribers(&channel);
                         let _gone = tell.send(shard.connections.attendees(&channel, subscribers));
                     }
-                    Some(Order::Follow(rules)) => shard.borrow_mut().follow(rules),
-                    Some(Order::Drain(over)) => {
+                    Some(ShardOrder::Follow(rules)) => shard.borrow_mut().follow(rules),
+                    Some(ShardOrder::Drain(over)) => {
                         let shard = &mut *shard.borrow_mut();
                         shard.leavers.drain(shard.connections.places.len(), over);
                     }
-                    Some(Order::Stop) | None => break,
+                    Some(ShardOrder::Stop) | None => break,
                 },
                 _ = ticks.tick() => {
                     if let Some(gauge) = &mut gauge {
@@ -159,9 +159,9 @@ impl<S: Socket> Shard<S> {
             stats: stats.clone(),
             load: load.clone(),
             connections: Connections::new(),
-            subscriptions: Subscriptions::new(rules),
+            subscriptions: ShardSubscriptions::new(rules),
             members: MemberLists::new(&rules.memory),
-            requests: Requests::new(*id, seed.core.clone(), stats.clone()),
+            requests: CoreRequests::new(*id, seed.core.clone(), stats.clone()),
             addressees: Addressees::new(*id, *here),
             wheel: Wheel::default(),
             queue: WriteQueue::default(),
@@ -205,7 +205,7 @@ impl<S: Socket> Shard<S> {
         let Some((key, mut expects)) = self.requests.expected.remove(&number) else {
             return self.handle_members(number, &reply);
         };
-        let long = Reads::concern(&expects);
+        let long = LongReads::concern(&expects);
         let unsent = if long { self.connections.answer_bytes(key) } else { 0 };
         let mut took = None;
         self.session(key, |session, scene, effects| {
@@ -243,7 +243,11 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Calls a session and does the work that it leaves. A connection that is closing isn't called.
-    fn session(&mut self, key: Key, call: impl FnOnce(&mut Session, Scene<'_>, &mut Effects)) {
+    fn session(
+        &mut self,
+        key: ConnectionKey,
+        call: impl FnOnce(&mut Session, Scene<'_>, &mut Effects),
+    ) {
         let rules = self.rules.clone();
         let scene = rules.scene();
         if let Some(connection) = self.connections.open(key) {
@@ -254,7 +258,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Does the work that a session has left.
-    fn carry_out(&mut self, key: Key, mut effects: Effects, scene: Scene<'_>) {
+    fn carry_out(&mut self, key: ConnectionKey, mut effects: Effects, scene: Scene<'_>) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         while !effects.asks.is_empty() {
             for asked in std::mem::take(&mut effects.asks) {

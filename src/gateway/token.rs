@@ -20,17 +20,17 @@ mod signing;
 #[cfg(test)]
 mod tests;
 
-pub use claims::{Claims, Credentials, Grant, SubscriptionClaims};
+pub use claims::{ConnectClaims, Credentials, Grant, SubscriptionClaims};
 pub use key::{Key, KeyError};
 pub use key_set::{KEYS_MAX, KeySet, KeySetError};
 pub use lifetime::Lifetime;
-pub(super) use pace::Pace;
 pub use pace::TOKENS_PER_SECOND;
+pub(super) use pace::TokenPace;
 pub use signing::{SigningError, SigningKey};
 
 use claims::RawClaims;
 use form::{read, shown, text};
-use key_set::Finding;
+use key_set::SignatureCheck;
 
 /// Seconds by which the clock of the service that signs tokens may differ from this node's. Connections and
 /// subscriptions stay open for so long after the end of their token.
@@ -110,7 +110,7 @@ impl TokenError {
 }
 
 #[derive(Deserialize)]
-struct Header<'a> {
+struct TokenHeader<'a> {
     #[serde(borrow, default)]
     alg: Cow<'a, str>,
     #[serde(borrow)]
@@ -124,7 +124,7 @@ struct Header<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Token {
     /// For connecting.
-    Connect(Claims),
+    Connect(ConnectClaims),
     /// For subscribing to one channel.
     Subscription(SubscriptionClaims),
 }
@@ -132,10 +132,11 @@ pub enum Token {
 /// The user whom a token names, whether or not anybody may believe it: for people who look why it was refused.
 pub(super) fn named_user(token: &str) -> Option<Box<str>> {
     #[derive(Deserialize)]
-    struct Named {
+    struct NamedUser {
         sub: String,
     }
-    let Named { mut sub } = read(&text(token.split('.').nth(1)?, "claims").ok()?, "claims").ok()?;
+    let NamedUser { mut sub } =
+        read(&text(token.split('.').nth(1)?, "claims").ok()?, "claims").ok()?;
     sub.truncate(sub.floor_char_boundary(USER_BYTES_MAX));
     (!sub.is_empty()).then(|| sub.into())
 }
@@ -186,7 +187,7 @@ impl TokenVerifier {
 
     /// The claims of a connect token. A token for a channel is none: its owner may have less than all that the
     /// user may do.
-    pub fn verify(&self, token: &str, now: u64) -> Result<Claims, TokenError> {
+    pub fn verify(&self, token: &str, now: u64) -> Result<ConnectClaims, TokenError> {
         match self.read(token, now)? {
             Token::Connect(claims) => Ok(claims),
             Token::Subscription(_) => Err(TokenError::Claim(
@@ -224,7 +225,7 @@ impl TokenVerifier {
             return Err(TokenError::Form("three parts with dots between are expected".to_owned()));
         };
         let header = text(header, "header")?;
-        let Header { alg, kid, crit } = read(&header, "header")?;
+        let TokenHeader { alg, kid, crit } = read(&header, "header")?;
         if let Some(crit) = crit {
             let why = format!(
                 "its header demands {} by crit, and no extension is known here",
@@ -243,10 +244,10 @@ impl TokenVerifier {
             return Ok((claims, purpose));
         }
         match self.fetched.as_ref().map(|set| set.find(&alg, kid.as_deref(), has_signed)) {
-            Some(Finding::Signed) => Ok((claims, None)),
-            Some(Finding::Unknown) => Err(TokenError::Fetching),
-            Some(Finding::Unreachable) => Err(TokenError::Unreachable),
-            Some(Finding::Refused) | None => Err(self.refusal(&alg)),
+            Some(SignatureCheck::Signed) => Ok((claims, None)),
+            Some(SignatureCheck::Unknown) => Err(TokenError::Fetching),
+            Some(SignatureCheck::Unreachable) => Err(TokenError::Unreachable),
+            Some(SignatureCheck::Refused) | None => Err(self.refusal(&alg)),
         }
     }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode};
 
-use super::door::{Door, Refused};
+use super::door::{Door, RefusedRequest};
 use super::limits::Allowance;
 use super::pages::check_origin;
-use super::places::Place;
+use super::places::ConnectionPlace;
 use super::proxies::client_address;
 use super::refusals::{Cause, Refusals};
 use super::rules::{Origins, Rules};
@@ -19,7 +19,7 @@ use crate::hooks::{Backend, ClientHeaders};
 /// The place of a client. The client keeps it until it is gone.
 #[derive(Debug, Default)]
 pub struct Pass {
-    _taken: Option<(Place, Allowance)>,
+    _taken: Option<(ConnectionPlace, Allowance)>,
 }
 
 /// A client that may not come in, and the answer to it.
@@ -110,7 +110,7 @@ impl Turnstile {
 
 /// Whether the page of a client may connect. Unless the operator lists some, pages of all origins may: the applications
 /// have always been reached at a port of their own, which is another origin than that of their pages.
-fn check_page(rules: &Rules, headers: &HeaderMap) -> Result<(), Refused> {
+fn check_page(rules: &Rules, headers: &HeaderMap) -> Result<(), RefusedRequest> {
     match &rules.origins {
         Origins::SameHost => Ok(()),
         listed => check_origin(listed, rules.channels.dev, headers),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::memory::{Memory, Meter, Part};
 
-use super::connection::Key;
+use super::connection::ConnectionKey;
 
 /// Bytes for which a connection needs no room beside what it takes anyway. Most commands are shorter.
 pub(super) const SHORT_BYTES: usize = 512;
@@ -14,36 +14,36 @@ pub(super) const SHORT_BYTES: usize = 512;
 #[derive(Debug)]
 pub(super) struct Unfinished {
     /// By the place of the connection.
-    entries: HashMap<usize, Entry>,
+    entries: HashMap<usize, UnfinishedBytes>,
     /// Counts messages that have begun.
     number: u64,
-    strangers: Queue,
-    known: Queue,
+    strangers: UnfinishedQueue,
+    known: UnfinishedQueue,
     /// How many shards use the same shares.
     shards: usize,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct UnfinishedBytes {
     number: u64,
     bytes: usize,
     known: bool,
 }
 
 #[derive(Debug)]
-struct Queue {
+struct UnfinishedQueue {
     meter: Meter,
     /// The connections in the order in which their messages began.
-    keys: BTreeMap<u64, Key>,
+    keys: BTreeMap<u64, ConnectionKey>,
 }
 
-impl Queue {
+impl UnfinishedQueue {
     fn new(memory: &Memory, part: Part) -> Self {
         Self { meter: memory.meter(part), keys: BTreeMap::new() }
     }
 
     /// The connection that must go. A shard with little leaves it to the others.
-    fn excess(&mut self, shards: usize) -> Option<Key> {
+    fn excess(&mut self, shards: usize) -> Option<ConnectionKey> {
         if self.keys.is_empty() || self.meter.fits() || self.meter.is_modest(shards) {
             return None;
         }
@@ -57,14 +57,14 @@ impl Unfinished {
         Self {
             entries: HashMap::new(),
             number: 0,
-            strangers: Queue::new(memory, strangers),
-            known: Queue::new(memory, known),
+            strangers: UnfinishedQueue::new(memory, strangers),
+            known: UnfinishedQueue::new(memory, known),
             shards,
         }
     }
 
     /// Notes how much a connection has sent and not finished. `anew`: a message has come to its end since.
-    pub(super) fn note(&mut self, key: Key, known: bool, bytes: usize, anew: bool) {
+    pub(super) fn note(&mut self, key: ConnectionKey, known: bool, bytes: usize, anew: bool) {
         if bytes <= SHORT_BYTES && self.entries.is_empty() {
             return;
         }
@@ -80,19 +80,19 @@ impl Unfinished {
                 self.number += 1;
                 self.number
             });
-            self.entries.insert(key.index, Entry { number, bytes, known });
+            self.entries.insert(key.index, UnfinishedBytes { number, bytes, known });
             let queue = self.queue(known);
             queue.meter.add(bytes);
             queue.keys.insert(number, key);
         }
     }
 
-    fn queue(&mut self, known: bool) -> &mut Queue {
+    fn queue(&mut self, known: bool) -> &mut UnfinishedQueue {
         if known { &mut self.known } else { &mut self.strangers }
     }
 
     /// A connection that must go, because there is too little memory.
-    pub(super) fn excess(&mut self) -> Option<Key> {
+    pub(super) fn excess(&mut self) -> Option<ConnectionKey> {
         let strangers = self.strangers.excess(self.shards);
         strangers.or_else(|| self.known.excess(self.shards))
     }
@@ -114,8 +114,8 @@ mod tests {
         }
     }
 
-    fn key(index: usize) -> Key {
-        Key { index, generation: 7 }
+    fn key(index: usize) -> ConnectionKey {
+        ConnectionKey { index, generation: 7 }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::protocol::message::DATA_BYTES_MAX;
 
 mod header;
 
-use header::{Header, unmask};
+use header::{FrameHeader, unmask};
 
 /// Longest message from a client, over all of its fragments, and unpacked if it is packed. SDKs subscribe to all channels
 /// of a page in one message, with a token for each: it has room for a thousand. One command may have a quarter of it at
@@ -168,7 +168,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
         self.unpacked = 0;
         loop {
             let rest = &mut bytes[used..];
-            let header = match Header::parse(rest, BYTES_MAX)? {
+            let header = match FrameHeader::parse(rest, BYTES_MAX)? {
                 Ok(header) => header,
                 Err(wanted) => return Ok((used, wanted as u32)),
             };
@@ -188,7 +188,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
     }
 
     /// Refuses a frame by its header, before its payload has come.
-    fn check(&self, header: &Header) -> Result<(), WsError> {
+    fn check(&self, header: &FrameHeader) -> Result<(), WsError> {
         let control = header.opcode >= CLOSE;
         if control && (!header.fin || header.payload > CONTROL_BYTES_MAX) {
             return Err(WsError::Framing("a control frame is fragmented or too long"));
@@ -212,7 +212,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
 
     fn take(
         &mut self,
-        header: &Header,
+        header: &FrameHeader,
         payload: &[u8],
         on: &mut impl FnMut(Incoming<'_>) -> Flow,
     ) -> Result<Flow, WsError> {

@@ -28,7 +28,7 @@ use distributor::{Distributor, Outbox};
 
 pub use backlog::BATCHES_MAX;
 pub use plain::PlainForm;
-pub use reports::{Report, Reports};
+pub use reports::{NodeReport, Reports};
 
 /// The form in which a backend wants events.
 pub trait NewsForm: fmt::Debug + Send + Sync {

@@ -7,7 +7,7 @@ use ring::hmac;
 
 use crate::config::{Channels, PusherApp};
 use crate::gateway::Origins;
-use crate::hooks::news::{Report, Reports};
+use crate::hooks::news::{NodeReport, Reports};
 use crate::protocol::channel::Channel;
 
 /// Longest name of a channel, as in soketi. Pusher has 164.
@@ -87,7 +87,7 @@ impl App {
     }
 
     /// Tells the application something by a webhook.
-    pub(super) fn report(&self, report: impl FnOnce() -> Report) {
+    pub(super) fn report(&self, report: impl FnOnce() -> NodeReport) {
         if let Some(reports) = &self.reports {
             reports.add(&self.id, report());
         }

@@ -86,9 +86,9 @@ fn bad(why: impl Into<String>) -> ServiceError {
     ServiceError(StatusCode::BAD_REQUEST, why.into())
 }
 
-type Answered = Result<Response, ServiceError>;
+type ServiceAnswer = Result<Response, ServiceError>;
 
-fn answer(body: &Value) -> Answered {
+fn answer(body: &Value) -> ServiceAnswer {
     Ok(([(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response())
 }
 
@@ -296,7 +296,7 @@ async fn events(
     State(desk): State<ServiceDesk>,
     Path(id): Path<String>,
     request: Request,
-) -> Answered {
+) -> ServiceAnswer {
     let service = desk.admit(Some(&id), request).await?;
     let event: EventBody = service.read()?;
     let wanted = WantedInfo::read(event.info.as_deref())?;
@@ -316,7 +316,7 @@ async fn batch(
     State(desk): State<ServiceDesk>,
     Path(id): Path<String>,
     request: Request,
-) -> Answered {
+) -> ServiceAnswer {
     let service = desk.admit(Some(&id), request).await?;
     let BatchBody { batch } = service.read()?;
     if batch.len() > BATCH_MAX {
@@ -341,7 +341,7 @@ async fn channels(
     State(desk): State<ServiceDesk>,
     Path(id): Path<String>,
     request: Request,
-) -> Answered {
+) -> ServiceAnswer {
     let service = desk.admit(Some(&id), request).await?;
     let given = |name: &str| service.parameters.get(name).map(String::as_str);
     let prefix = given("filter_by_prefix").unwrap_or_default();
@@ -371,7 +371,7 @@ async fn channel(
     State(desk): State<ServiceDesk>,
     Path((id, name)): Path<(String, String)>,
     request: Request,
-) -> Answered {
+) -> ServiceAnswer {
     let service = desk.admit(Some(&id), request).await?;
     let wanted = WantedInfo::read(service.parameters.get("info").map(String::as_str))?;
     let wanted = WantedInfo { subscriptions: true, ..wanted };
@@ -384,7 +384,7 @@ async fn users(
     State(desk): State<ServiceDesk>,
     Path((id, name)): Path<(String, String)>,
     request: Request,
-) -> Answered {
+) -> ServiceAnswer {
     let service = desk.admit(Some(&id), request).await?;
     if !NameRules::of(&name).has_members {
         return Err(bad("only presence channels have users"));
@@ -397,7 +397,7 @@ async fn users(
     answer(&json!({ "users": users }))
 }
 
-async fn terminate(State(desk): State<ServiceDesk>, uri: Uri, request: Request) -> Answered {
+async fn terminate(State(desk): State<ServiceDesk>, uri: Uri, request: Request) -> ServiceAnswer {
     // The path has the app in front, or not.
     let parts: Vec<_> = uri.path().trim_matches('/').split('/').collect();
     let id = if parts.len() == 5 { Some(parts[1]) } else { None };

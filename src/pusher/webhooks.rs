@@ -10,7 +10,7 @@ use super::App;
 use super::app::NameRules;
 use super::content::{event, socket_id, text};
 use super::telling::sender;
-use crate::hooks::news::{NewsForm, Report};
+use crate::hooks::news::{NewsForm, NodeReport};
 use crate::protocol::backend::{BackendEvent, EventKind};
 use crate::protocol::message::Message;
 
@@ -86,12 +86,12 @@ impl NewsForm for Webhooks {
 }
 
 /// A client was told that a cache channel has no event yet.
-pub(super) fn cache_miss(channel: &str) -> Report {
+pub(super) fn cache_miss(channel: &str) -> NodeReport {
     report("cache_miss", json!({ "name": "cache_miss", "channel": channel }))
 }
 
 /// A client has sent an event to the others in a channel.
-pub(super) fn client_event(app: &App, channel: &str, message: &Message) -> Report {
+pub(super) fn client_event(app: &App, channel: &str, message: &Message) -> NodeReport {
     let mut told = json!({
         "name": "client_event",
         "channel": channel,
@@ -107,8 +107,8 @@ pub(super) fn client_event(app: &App, channel: &str, message: &Message) -> Repor
     report("client_event", told)
 }
 
-fn report(kind: &'static str, event: Value) -> Report {
-    Report { kind, json: event.to_string() }
+fn report(kind: &'static str, event: Value) -> NodeReport {
+    NodeReport { kind, json: event.to_string() }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ fn next(backlog: &Backlog) -> Vec<Vec<u8>> {
 fn frames_leave_in_order_however_they_are_cut() {
     let mut backlog = Backlog::default();
     for text in ["ab", "cde", "f"] {
-        backlog.try_push(Bytes::from_static(text.as_bytes()), Mark::KEPT).expect("room");
+        backlog.try_push(Bytes::from_static(text.as_bytes()), FrameMark::KEPT).expect("room");
     }
     let mut written = Vec::new();
     while !backlog.is_empty() {
@@ -29,26 +29,26 @@ fn frames_leave_in_order_however_they_are_cut() {
 #[test]
 fn it_is_bounded() {
     let mut backlog = Backlog::default();
-    backlog.try_push(frame(BACKLOG_BYTES_MAX), Mark::KEPT).expect("room");
-    assert_eq!(backlog.try_push(frame(1), Mark::KEPT), Err(Full));
+    backlog.try_push(frame(BACKLOG_BYTES_MAX), FrameMark::KEPT).expect("room");
+    assert_eq!(backlog.try_push(frame(1), FrameMark::KEPT), Err(Full));
     backlog.advance(1);
-    assert_eq!(backlog.try_push(frame(1), Mark::KEPT), Ok(()));
+    assert_eq!(backlog.try_push(frame(1), FrameMark::KEPT), Ok(()));
 }
 
 #[test]
 fn answers_have_room_of_their_own() {
     let mut backlog = Backlog::default();
     backlog.try_push_reply(frame(2 * BACKLOG_BYTES_MAX)).expect("room");
-    assert_eq!(backlog.try_push(frame(BACKLOG_BYTES_MAX), Mark::KEPT), Ok(()));
-    assert_eq!(backlog.try_push(frame(1), Mark::KEPT), Err(Full));
+    assert_eq!(backlog.try_push(frame(BACKLOG_BYTES_MAX), FrameMark::KEPT), Ok(()));
+    assert_eq!(backlog.try_push(frame(1), FrameMark::KEPT), Err(Full));
     assert_eq!(backlog.try_push_reply(frame(REPLY_BYTES_MAX)), Err(Full));
 }
 
 #[test]
 fn a_begun_frame_is_finished_before_the_last_word() {
     let mut backlog = Backlog::default();
-    backlog.try_push(frame(10), Mark::KEPT).expect("room");
-    backlog.try_push(frame(10), Mark::KEPT).expect("room");
+    backlog.try_push(frame(10), FrameMark::KEPT).expect("room");
+    backlog.try_push(frame(10), FrameMark::KEPT).expect("room");
     backlog.advance(4);
     backlog.cut_short(Bytes::from_static(b"end"));
     assert_eq!(backlog.bytes(), 6 + 3);
@@ -64,13 +64,13 @@ fn the_room_of_an_answer_is_for_what_is_published_while_it_is_read() {
     backlog.try_push_reply(frame(answer)).expect("room");
     backlog.advance(answer / 2);
     for _ in 0..2 {
-        backlog.try_push(frame(BACKLOG_BYTES_MAX), Mark::KEPT).expect("room");
+        backlog.try_push(frame(BACKLOG_BYTES_MAX), FrameMark::KEPT).expect("room");
         backlog.advance(BACKLOG_BYTES_MAX);
     }
     assert_eq!((backlog.answer_bytes(), backlog.bytes()), (0, 2 * BACKLOG_BYTES_MAX));
     // A client that always has something to read gets no more room with each answer.
     backlog.advance(2 * BACKLOG_BYTES_MAX - 1);
-    assert_eq!(backlog.try_push(frame(BACKLOG_BYTES_MAX + 1), Mark::KEPT), Err(Full));
+    assert_eq!(backlog.try_push(frame(BACKLOG_BYTES_MAX + 1), FrameMark::KEPT), Err(Full));
 }
 
 #[test]
@@ -111,14 +111,14 @@ fn only_publications_that_may_go_are_dropped() {
     let mut backlog = Backlog::default();
     let count = BACKLOG_BYTES_MAX / 1000;
     for n in 0..count {
-        let mark = if n.is_multiple_of(2) { Mark::OLDEST } else { Mark::KEPT };
+        let mark = if n.is_multiple_of(2) { FrameMark::OLDEST } else { FrameMark::KEPT };
         backlog.try_push(Bytes::from(vec![n as u8; 1000]), mark).expect("room");
     }
     backlog.try_push_reply(frame(5)).expect("room");
     backlog.advance(10);
-    assert_eq!(backlog.try_push(frame(1000), Mark::OLDEST), Err(Full));
+    assert_eq!(backlog.try_push(frame(1000), FrameMark::OLDEST), Err(Full));
     let dropped = backlog.drop_oldest(1000);
-    backlog.try_push(frame(1000), Mark::OLDEST).expect("room");
+    backlog.try_push(frame(1000), FrameMark::OLDEST).expect("room");
     let spare = BACKLOG_BYTES_MAX / SPARE_PART / 1000;
     assert!((spare..spare + 4).contains(&dropped), "{dropped}");
     // The first is partly written, so the third is the oldest that can be dropped.
@@ -136,20 +136,21 @@ fn only_publications_that_may_go_are_dropped() {
 #[test]
 fn the_latest_of_a_topic_replaces_the_one_before_it() {
     let mut backlog = Backlog::default();
-    let marks = [Mark::latest(8), Mark::latest(16), Mark::latest(8), Mark::KEPT];
+    let marks =
+        [FrameMark::latest(8), FrameMark::latest(16), FrameMark::latest(8), FrameMark::KEPT];
     for (n, mark) in marks.into_iter().enumerate() {
         backlog.drop_replaced(mark);
         backlog.try_push(Bytes::from(vec![n as u8]), mark).expect("room");
     }
     assert_eq!(next(&backlog), [[1], [2], [3]]);
-    assert_eq!(backlog.drop_replaced(Mark::latest(16)), 1);
+    assert_eq!(backlog.drop_replaced(FrameMark::latest(16)), 1);
     assert_eq!(next(&backlog).concat(), [2, 3]);
 }
 
 #[test]
 fn a_backlog_can_be_smaller() {
     let mut backlog = Backlog::new(100);
-    backlog.try_push(frame(100), Mark::KEPT).expect("room");
-    assert_eq!(backlog.try_push(frame(1), Mark::KEPT), Err(Full));
+    backlog.try_push(frame(100), FrameMark::KEPT).expect("room");
+    assert_eq!(backlog.try_push(frame(1), FrameMark::KEPT), Err(Full));
     backlog.try_push_reply(frame(1000)).expect("answers bring their own room");
 }

@@ -1,7 +1,7 @@
 //! Carries out the commands of a client, as many as may be now, and decides when it is held back.
 use std::borrow::Cow;
 
-use super::{Connection, Due, Key};
+use super::{Connection, ConnectionKey, Due};
 use crate::config::Bounds;
 use crate::gateway::later::{LATER_BYTES_MAX, append};
 use crate::gateway::limits::Over;
@@ -46,7 +46,7 @@ impl<S> Connection<S> {
         &mut self,
         frame: &[u8],
         mut stream: Commands<'_>,
-        wheel: &mut Wheel<Key>,
+        wheel: &mut Wheel<ConnectionKey>,
         scene: Scene<'_>,
         effects: &mut Effects,
     ) -> CarriedOut {

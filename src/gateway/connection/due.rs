@@ -1,5 +1,5 @@
 //! The times at which something is due for a connection: pings, timeouts, expiry, and further attempts.
-use super::{Connection, Key};
+use super::{Connection, ConnectionKey};
 use crate::gateway::rules::Rules;
 use crate::gateway::wheel::{TICKS_PER_SECOND, Wheel, ticks};
 
@@ -33,7 +33,7 @@ impl Due {
 impl<S> Connection<S> {
     /// Sets the wheel to the time when something is next due. An earlier entry for the connection is then
     /// stale.
-    pub(in crate::gateway) fn arm(&mut self, wheel: &mut Wheel<Key>, rules: &Rules) {
+    pub(in crate::gateway) fn arm(&mut self, wheel: &mut Wheel<ConnectionKey>, rules: &Rules) {
         let (unix, now) = (rules.unix_ms() / 1000, wheel.now());
         let seconds = |seconds: u64| now.saturating_add(seconds.saturating_mul(TICKS_PER_SECOND));
         let (mut expiry, mut renewal) = (None, None);
@@ -59,7 +59,11 @@ impl<S> Connection<S> {
     }
 
     /// Lets the client go on with the next tick, unless something lets it go on before.
-    pub(in crate::gateway) fn look_again(&mut self, wheel: &mut Wheel<Key>, rules: &Rules) {
+    pub(in crate::gateway) fn look_again(
+        &mut self,
+        wheel: &mut Wheel<ConnectionKey>,
+        rules: &Rules,
+    ) {
         if !self.closing && self.due.again == 0 {
             self.due.again = wheel.now() + 1;
             self.arm(wheel, rules);
@@ -75,7 +79,11 @@ impl<S> Connection<S> {
     }
 
     /// Gives a client that has just been sent everything as much time for its pong as any other.
-    pub(in crate::gateway) fn expect_pong(&mut self, wheel: &mut Wheel<Key>, rules: &Rules) {
+    pub(in crate::gateway) fn expect_pong(
+        &mut self,
+        wheel: &mut Wheel<ConnectionKey>,
+        rules: &Rules,
+    ) {
         if !self.closing && self.due.pong != 0 {
             self.due.pong = wheel.now() + ticks(rules.times.pong_timeout);
             self.arm(wheel, rules);

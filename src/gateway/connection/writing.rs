@@ -15,7 +15,7 @@ use crate::protocol::codes::Disconnect;
 
 /// The state of a connection's backlog after writing.
 #[derive(PartialEq, Eq)]
-pub(in crate::gateway) enum Written {
+pub(in crate::gateway) enum WriteOutcome {
     All,
     /// Everything, and nothing else waits for the client to read. That is so for nearly all clients after nearly every
     /// write.
@@ -26,7 +26,7 @@ pub(in crate::gateway) enum Written {
     Gone,
 }
 
-impl Written {
+impl WriteOutcome {
     /// Whether nothing is left to write.
     pub(in crate::gateway) fn is_all(&self) -> bool {
         matches!(self, Self::All | Self::AllAtOnce)
@@ -35,24 +35,30 @@ impl Written {
 
 impl<S: Socket> Connection<S> {
     /// Writes what waits, as much as one turn allows.
-    pub(in crate::gateway) fn write(&mut self, bytes_out: &Count) -> Written {
+    pub(in crate::gateway) fn write(&mut self, bytes_out: &Count) -> WriteOutcome {
         let mut total = 0;
         let end = loop {
             if self.backlog.is_empty() {
-                break if self.has_read_all() { Written::AllAtOnce } else { Written::All };
+                break if self.has_read_all() {
+                    WriteOutcome::AllAtOnce
+                } else {
+                    WriteOutcome::All
+                };
             }
             match self.backlog.write_with(|frames| self.socket.try_write_vectored(frames)) {
-                Ok(0) => break Written::Gone,
+                Ok(0) => break WriteOutcome::Gone,
                 Ok(written) => {
                     total += written;
                     self.backlog.advance(written);
                     self.stuck = false;
                     if total >= WRITE_BYTES_MAX && !self.backlog.is_empty() {
-                        break Written::Part;
+                        break WriteOutcome::Part;
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break Written::SocketFull,
-                Err(_) => break Written::Gone,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    break WriteOutcome::SocketFull;
+                }
+                Err(_) => break WriteOutcome::Gone,
             }
         };
         if self.closing && self.deaf && end.is_all() {

@@ -2,7 +2,7 @@
 use std::collections::HashMap;
 
 use super::over::What;
-use super::rate::Flow;
+use super::rate::Rates;
 use crate::config::channels::{Channels, Namespace, Table};
 use crate::protocol::channel::Channel;
 
@@ -19,7 +19,7 @@ pub(super) struct Namespaces {
 struct Limited {
     commands_per_second: u32,
     publications_per_second: u32,
-    flow: Flow,
+    flow: Rates,
 }
 
 impl Namespaces {
@@ -73,6 +73,10 @@ impl Limited {
     fn new(namespace: &Namespace) -> Option<Self> {
         let &Namespace { commands_per_second, publications_per_second, .. } = namespace;
         let limits = commands_per_second > 0 || publications_per_second > 0;
-        limits.then(|| Self { commands_per_second, publications_per_second, flow: Flow::default() })
+        limits.then(|| Self {
+            commands_per_second,
+            publications_per_second,
+            flow: Rates::default(),
+        })
     }
 }

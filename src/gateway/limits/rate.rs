@@ -30,7 +30,7 @@ impl Rate {
 
 /// Commands and publications that come in.
 #[derive(Debug, Default)]
-pub(super) struct Flow {
+pub(super) struct Rates {
     pub(super) commands: Rate,
     pub(super) publications: Rate,
 }

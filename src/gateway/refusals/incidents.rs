@@ -30,10 +30,10 @@ pub struct Incident {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Incidents(Mutex<VecDeque<Noted>>);
+pub(super) struct Incidents(Mutex<VecDeque<NotedIncident>>);
 
 #[derive(Debug)]
-struct Noted {
+struct NotedIncident {
     user: Box<str>,
     last: Instant,
     times: u64,
@@ -57,16 +57,16 @@ impl Incidents {
         if all.len() >= INCIDENTS_MAX {
             all.pop_front();
         }
-        all.push_back(Noted { user: user.into(), last, times: 1, text });
+        all.push_back(NotedIncident { user: user.into(), last, times: 1, text });
     }
 
     /// The latest incidents of a user, the last one first.
     pub(super) fn of(&self, user: &str) -> Vec<Incident> {
         let all = lock(&self.0);
-        let mut own: Vec<&Noted> = all.iter().filter(|it| *it.user == *user).collect();
+        let mut own: Vec<&NotedIncident> = all.iter().filter(|it| *it.user == *user).collect();
         own.sort_by_key(|it| std::cmp::Reverse(it.last));
         let own = own.into_iter().take(TOLD_MAX);
-        own.map(|Noted { last, times, text, .. }| Incident {
+        own.map(|NotedIncident { last, times, text, .. }| Incident {
             ago: last.elapsed(),
             times: *times,
             text: text.clone(),

@@ -14,11 +14,11 @@ use super::named::{last, place_in};
 use super::orders::About;
 use super::server_side::ServerSide;
 use super::subscribe::{place_before, recover, split};
-use super::{Code, Effects, Phase, Refusal, Scene, Session, State, limited};
+use super::{Code, CommandRefusal, Effects, Phase, Scene, Session, SubscriptionState, limited};
 use crate::gateway::refusals::Cause;
 use crate::gateway::rules::VERSION;
 use crate::gateway::token::granted::Connected;
-use crate::gateway::token::{Claims, Grant};
+use crate::gateway::token::{ConnectClaims, Grant};
 
 /// A connect command that waits for its server-side subscriptions.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Connecting {
     pub(super) waiting: usize,
     pub(super) ready: Vec<ServerSide>,
     /// Channels that a client asks for which only receives, and that it may not have.
-    pub(super) refused: Vec<(Channel, Refusal)>,
+    pub(super) refused: Vec<(Channel, CommandRefusal)>,
     /// Whether the client wants the last publication of a channel.
     pub(super) wants_last: bool,
 }
@@ -48,7 +48,7 @@ impl Session {
         request: &ConnectRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         self.phase = Phase::Failed;
         let identified = self.identify(id, request, scene, effects);
         if self.inquiries.has_pending() {
@@ -59,7 +59,7 @@ impl Session {
         let channels = server_side_channels(&claims, scene).map_err(|why| {
             // Another token may be right, or another answer of the backend.
             let code = if by_backend { ErrorCode::Internal } else { ErrorCode::TokenExpired };
-            Refusal::of(code, why, Cause::TokenClaim)
+            CommandRefusal::of(code, why, Cause::TokenClaim)
         })?;
         // Without an inbox, there is no record that could name further channels.
         if channels.first().is_some_and(|(first, _)| first.inbox_user().is_some()) {
@@ -131,7 +131,9 @@ impl Session {
         }
         for (channel, subscription) in self.subscriptions.all.iter() {
             let from = match &subscription.state {
-                State::Unready { wanted } | State::Asked { wanted, .. } => wanted.from,
+                SubscriptionState::Unready { wanted } | SubscriptionState::Asked { wanted, .. } => {
+                    wanted.from
+                }
                 _ => continue,
             };
             // Python SDKs before 0.7 can't learn of a subscription later.
@@ -204,7 +206,7 @@ fn claimed(
 /// The user's inbox and the channels that a token or a backend names, each once, with what that gives there. Fails with
 /// the mistake in them.
 pub(super) fn server_side_channels(
-    claims: &Claims,
+    claims: &ConnectClaims,
     scene: Scene<'_>,
 ) -> Result<Vec<(Channel, Grant)>, String> {
     // A user whose id is longer than the name of a channel has no inbox.

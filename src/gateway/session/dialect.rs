@@ -10,7 +10,8 @@ use crate::protocol::codes::{Disconnect, ErrorCode};
 use super::orders::About;
 use super::refusal::unasked;
 use super::{
-    Code, Effects, Joined, Kind, Last, Phase, Refusal, Scene, Session, State, limited, namespace,
+    Code, CommandRefusal, Effects, Joined, Kind, Last, Phase, Scene, Session, SubscriptionState,
+    limited, namespace,
 };
 
 impl Session {
@@ -86,11 +87,11 @@ impl Session {
         GrantedChannel { channel, grant, last, is_signed }: GrantedChannel,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let counted = self.allowance.subscription(channel.as_str());
         counted.map_err(|over| limited(ErrorCode::TooManyRequests, over))?;
         if let Some(subscription) = self.subscriptions.all.get(&channel) {
-            if subscription.state == State::Active {
+            if subscription.state == SubscriptionState::Active {
                 effects.begin_again(&channel);
                 effects.joined.push(Joined { channel, kind: Kind::ServerSide, wishes: None });
             }
@@ -119,13 +120,13 @@ impl Session {
         user: Arc<str>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         if self.info.user == user {
             return Ok(());
         }
         if !self.info.user.is_empty() {
             let why = "the client has signed in as another user already";
-            return Err(Refusal::because(Disconnect::PermissionDenied, why));
+            return Err(CommandRefusal::because(Disconnect::PermissionDenied, why));
         }
         scene.must_fit(&user)?;
         self.allowance.sign_in(&user).map_err(|over| limited(over.closing(), over))?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::refusal::{Code, Refusal, closing};
-use super::requester::Since;
+use super::refusal::{Code, CommandRefusal, closing};
+use super::requester::HistorySince;
 use super::subscribe::AskedBy;
 use super::{Inquiry, Kind, Scene, Wishes};
 use crate::delivery::event::Ask;
@@ -35,7 +35,7 @@ pub(in crate::gateway) enum Expects {
         span: Option<Box<OpenSpan>>,
     },
     /// The present epoch, for a history request that names only an offset.
-    HistoryEpoch(Since),
+    HistoryEpoch(HistorySince),
     /// An answer that may be long, for the command with this id: history or presence.
     Long(u32),
     /// Another answer.
@@ -182,7 +182,7 @@ impl Effects {
     }
 
     /// Answers a command with its refusal. A client that gets no answers is closed.
-    pub(super) fn refuse(&mut self, id: u32, refusal: Refusal) {
+    pub(super) fn refuse(&mut self, id: u32, refusal: CommandRefusal) {
         let code = match refusal.code {
             Code::Error(code) if !self.wire.is_one_way() => {
                 return self.reply(id, &Reply::Refused { code, why: &refusal.why });

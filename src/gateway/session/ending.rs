@@ -6,7 +6,8 @@ use crate::protocol::client::{Push, Reply};
 use crate::protocol::codes::{ErrorCode, Unsubscribe};
 
 use super::{
-    Effects, Inquiries, Kind, Last, Phase, Refusal, Scene, Session, State, Subscription, channel,
+    ClientSubscription, CommandRefusal, Effects, Inquiries, Kind, Last, Phase, Scene, Session,
+    SubscriptionState, channel,
 };
 
 impl Session {
@@ -16,20 +17,21 @@ impl Session {
         request: &ChannelRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let channel = channel(&request.channel)?;
         match self.subscriptions.all.get_mut(&channel) {
             // The subscription to the inbox shows that the user is connected.
             Some(_) if channel.inbox_user().is_some() => {
                 let why = "no client can leave its user's inbox";
-                return Err(Refusal::because(ErrorCode::PermissionDenied, why));
+                return Err(CommandRefusal::because(ErrorCode::PermissionDenied, why));
             }
             // The server-side subscription stays. The client means one of its own, which was refused.
-            Some(Subscription { kind: Kind::ServerSide, .. }) | None => {}
-            Some(Subscription { state, .. }) => match state {
-                State::Dropped { .. } => {}
-                State::Asked { attempt, wanted } => {
-                    *state = State::Dropped { attempt: *attempt, wanted: wanted.clone() };
+            Some(ClientSubscription { kind: Kind::ServerSide, .. }) | None => {}
+            Some(ClientSubscription { state, .. }) => match state {
+                SubscriptionState::Dropped { .. } => {}
+                SubscriptionState::Asked { attempt, wanted } => {
+                    *state =
+                        SubscriptionState::Dropped { attempt: *attempt, wanted: wanted.clone() };
                 }
                 _ => self.end_own(&channel, scene, effects),
             },
@@ -45,7 +47,7 @@ impl Session {
         for channel in ended.map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
             match self.subscriptions.all.get_mut(&channel) {
                 // The user's record names the channel, too, and has no end.
-                Some(Subscription { kind: Kind::ServerSide, grant: Some(grant), .. })
+                Some(ClientSubscription { kind: Kind::ServerSide, grant: Some(grant), .. })
                     if self.assignments.is_recorded(&channel) =>
                 {
                     grant.lifetime.expires = None;
@@ -67,7 +69,7 @@ impl Session {
             // The server API has begun it for a while.
             return self.end_by_order(channel, scene, effects);
         }
-        if subscription.state != State::Awaited {
+        if subscription.state != SubscriptionState::Awaited {
             let why = Unsubscribe::Expired;
             effects.push(&Push::Unsubscribe { channel: channel.as_str(), why });
         }
@@ -111,13 +113,13 @@ impl Session {
     /// channel out of a connect reply that isn't sent yet.
     fn withdraw(&mut self, channel: &Channel, scene: Scene<'_>, effects: &mut Effects) {
         let removed = self.subscriptions.remove(channel, self.info.client, scene, effects);
-        let Some(Subscription { state, kind, .. }) = removed else { return };
+        let Some(ClientSubscription { state, kind, .. }) = removed else { return };
         if let Phase::Connecting(connecting) = &mut self.phase {
-            connecting.waiting -= usize::from(matches!(state, State::Asked { .. }));
+            connecting.waiting -= usize::from(matches!(state, SubscriptionState::Asked { .. }));
             connecting.leave_out(channel);
             return;
         }
-        if let State::Asked { attempt, .. } = state
+        if let SubscriptionState::Asked { attempt, .. } = state
             && kind != Kind::ServerSide
         {
             self.subscriptions.withdraw(attempt);
@@ -137,7 +139,7 @@ impl Session {
         effects.joined.retain(|joined| joined.channel != *channel);
         match self.subscriptions.all.get_mut(channel) {
             Some(subscription) if again => {
-                subscription.state = State::Awaited;
+                subscription.state = SubscriptionState::Awaited;
                 effects.let_go(channel.clone(), self.info.client, scene);
             }
             _ => self.end_own(channel, scene, effects),

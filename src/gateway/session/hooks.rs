@@ -8,7 +8,7 @@ use crate::protocol::channel::Channel;
 use crate::protocol::client::Reply;
 use crate::protocol::codes::{Disconnect, ErrorCode};
 
-use super::{Effects, Refusal, Scene, Session};
+use super::{CommandRefusal, Effects, Scene, Session};
 use crate::gateway::token::TokenError;
 
 /// Told to clients in place of what only the operator should know.
@@ -37,20 +37,20 @@ pub(in crate::gateway) enum Matter {
 
 /// The word of a backend about a command that may go on.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum BackendWord {
     /// The client may do it; the result says how.
     Allowed(Option<Box<RawValue>>),
     /// There is no answer, and the node is to decide as if there were no hook.
     Nothing,
 }
 
-impl Told {
+impl BackendWord {
     /// The answer in the result. `None`: the node decides by itself.
     pub(super) fn read<T>(
         self,
         backend: &Backend,
         read: impl FnOnce(&str) -> Result<T, TokenError>,
-    ) -> Result<Option<T>, Refusal> {
+    ) -> Result<Option<T>, CommandRefusal> {
         let Self::Allowed(result) = self else { return Ok(None) };
         // One that is left out says nothing more than that the client may do it.
         understood(backend, read(result.as_deref().map_or("{}", RawValue::get))).map(Some)
@@ -66,7 +66,7 @@ impl Session {
         question: Question<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<Option<Told>, Refusal> {
+    ) -> Result<Option<BackendWord>, CommandRefusal> {
         // With the answer there, nothing is asked.
         let client = match self.inquiries.has_answer() {
             true => String::new(),
@@ -92,13 +92,13 @@ impl Effects {
         id: u32,
         backend: &Backend,
         answer: HookAnswer,
-    ) -> Result<Option<Told>, Refusal> {
+    ) -> Result<Option<BackendWord>, CommandRefusal> {
         match answer {
-            Ok(Verdict::Allowed(result, _)) => return Ok(Some(Told::Allowed(result))),
+            Ok(Verdict::Allowed(result, _)) => return Ok(Some(BackendWord::Allowed(result))),
             Ok(Verdict::Refused(error)) => self.refuse_as_told(id, error),
             Ok(Verdict::Closed { code, reason }) => self.close_with = Some((code, reason)),
-            Err(_) if backend.is_skipped_on_failure() => return Ok(Some(Told::Nothing)),
-            Err(_) => return Err(Refusal::because(ErrorCode::Internal, SILENT)),
+            Err(_) if backend.is_skipped_on_failure() => return Ok(Some(BackendWord::Nothing)),
+            Err(_) => return Err(CommandRefusal::because(ErrorCode::Internal, SILENT)),
         }
         Ok(None)
     }
@@ -119,9 +119,12 @@ impl Effects {
 }
 
 /// Reads a part of a result. If that fails, the operator learns why, and the client gets an error.
-pub(super) fn understood<T>(backend: &Backend, read: Result<T, TokenError>) -> Result<T, Refusal> {
+pub(super) fn understood<T>(
+    backend: &Backend,
+    read: Result<T, TokenError>,
+) -> Result<T, CommandRefusal> {
     read.map_err(|error| {
         backend.note(&Failure::Wrong(error.to_string()));
-        Refusal::because(ErrorCode::Internal, WRONG)
+        CommandRefusal::because(ErrorCode::Internal, WRONG)
     })
 }

@@ -5,8 +5,8 @@ use crate::hooks::{Backend, Question};
 use crate::protocol::client::command::ConnectRequest;
 use crate::protocol::codes::ErrorCode;
 
-use super::hooks::{SILENT, Told, understood};
-use super::{Effects, Refusal, Scene, Session};
+use super::hooks::{BackendWord, SILENT, understood};
+use super::{CommandRefusal, Effects, Scene, Session};
 use crate::gateway::token::granted::{Connected, connected};
 
 impl Session {
@@ -17,7 +17,7 @@ impl Session {
         request: &ConnectRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<Option<Connected>, Refusal> {
+    ) -> Result<Option<Connected>, CommandRefusal> {
         let mut identified = None;
         if let Some(backend) = scene.rules.hooks.connect().filter(|_| request.token.is_empty()) {
             let channels: Vec<_> = request.subs.keys().map(String::as_str).collect();
@@ -48,14 +48,18 @@ impl Session {
 
 impl Scene<'_> {
     /// The user that a backend has named. `None`: it names nobody, and the client's token decides.
-    fn told_who(self, told: Told, backend: &Backend) -> Result<Option<Connected>, Refusal> {
+    fn told_who(
+        self,
+        told: BackendWord,
+        backend: &Backend,
+    ) -> Result<Option<Connected>, CommandRefusal> {
         let result = match told {
-            Told::Allowed(Some(result)) => result,
+            BackendWord::Allowed(Some(result)) => result,
             // Without an answer, a client that could come in later must not be turned away for good.
-            Told::Nothing if !self.rules.allowed.anonymous && !self.rules.channels.dev => {
-                return Err(Refusal::because(ErrorCode::Internal, SILENT));
+            BackendWord::Nothing if !self.rules.allowed.anonymous && !self.rules.channels.dev => {
+                return Err(CommandRefusal::because(ErrorCode::Internal, SILENT));
             }
-            Told::Allowed(None) | Told::Nothing => return Ok(None),
+            BackendWord::Allowed(None) | BackendWord::Nothing => return Ok(None),
         };
         let read = connected(result.get(), self.unix_seconds()).and_then(|read| {
             self.check_time(read.claims.lifetime.expires, self.rules.hooks.refresh().is_some())?;

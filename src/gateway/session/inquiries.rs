@@ -18,8 +18,8 @@ use crate::protocol::codes::ErrorCode;
 use crate::traces::{OpenSpan, TraceContext};
 
 use super::extras::Extras;
-use super::hooks::{Inquiry, Matter, Told};
-use super::{Effects, Refusal, Scene};
+use super::hooks::{BackendWord, Inquiry, Matter};
+use super::{CommandRefusal, Effects, Scene};
 use crate::gateway::later::{BEHIND_BYTES, append, end_of_part};
 
 /// See the module. Empty unless a backend has a word about the client.
@@ -41,7 +41,7 @@ struct Hooked {
     /// The trace that the answer about the present command has named.
     trace: Option<TraceContext>,
     /// The commands about which a backend is asked.
-    pending: Vec<Pending>,
+    pending: Vec<PendingCommand>,
     /// The commands behind them.
     held: Vec<u8>,
     /// Counts the commands about which a backend was asked.
@@ -49,7 +49,7 @@ struct Hooked {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingCommand {
     number: u32,
     command: Vec<u8>,
     /// The channel of a subscribe command.
@@ -80,7 +80,7 @@ impl Hooked {
         self.number = self.number.wrapping_add(1);
         let (number, command) = (self.number, std::mem::take(&mut self.present));
         let span = self.span.take();
-        self.pending.push(Pending { number, command, channel, span, task: None });
+        self.pending.push(PendingCommand { number, command, channel, span, task: None });
         number
     }
 
@@ -94,7 +94,7 @@ impl Hooked {
         if command.trim_ascii() == format.ping() {
             return true;
         }
-        let subscribes = |pending: &Pending| pending.channel.is_some();
+        let subscribes = |pending: &PendingCommand| pending.channel.is_some();
         if !self.held.is_empty() || !self.pending.iter().all(subscribes) {
             return false;
         }
@@ -133,7 +133,7 @@ impl Inquiries {
         question: Question<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<Option<Told>, Refusal> {
+    ) -> Result<Option<BackendWord>, CommandRefusal> {
         let hooked = self.0.get_or_insert_default();
         if let Some(answer) = hooked.answer.take() {
             hooked.trace = match &answer {
@@ -151,8 +151,8 @@ impl Inquiries {
         let trace = hooked.span.as_ref().map(|span| span.context());
         let question = Question { data, trace, ..question };
         let call = backend.call(&question, hooked.headers.as_deref());
-        let call =
-            call.map_err(|error| Refusal::because(ErrorCode::BadRequest, error.to_string()))?;
+        let call = call
+            .map_err(|error| CommandRefusal::because(ErrorCode::BadRequest, error.to_string()))?;
         let channel = channel.map(Cow::into_owned);
         hooked.present = command;
         let about = Matter::Command(hooked.suspend(channel));
@@ -291,7 +291,7 @@ impl Inquiries {
     ) -> Option<Vec<u8>> {
         let hooked = self.0.as_mut()?;
         let place = hooked.pending.iter().position(|pending| pending.number == number)?;
-        let Pending { command, span, .. } = hooked.pending.remove(place);
+        let PendingCommand { command, span, .. } = hooked.pending.remove(place);
         (hooked.answer, hooked.span) = (Some(answer), span);
         Some(command)
     }

@@ -10,12 +10,12 @@ use crate::protocol::codes::{Disconnect, ErrorCode};
 use crate::protocol::message::ClientInfo;
 use crate::protocol::user::Revoked;
 
-use super::{Code, Refusal, Scene};
+use super::{Code, CommandRefusal, Scene};
 use crate::gateway::refusals::Cause;
 use crate::gateway::rules::Rules;
 use crate::gateway::token::{
-    Claims, Credentials, Grant, Lifetime, Pace, SubscriptionClaims, TOKENS_PER_SECOND, TokenError,
-    named_user,
+    ConnectClaims, Credentials, Grant, Lifetime, SubscriptionClaims, TOKENS_PER_SECOND, TokenError,
+    TokenPace, named_user,
 };
 
 /// The reason for which a connection with a revoked token is closed.
@@ -25,7 +25,7 @@ pub(super) const REVOKED: &str = "it was revoked";
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct Login {
     /// Bounds the tokens that the client sends.
-    pace: Pace,
+    pace: TokenPace,
     /// The token with which the client connected or refreshed last.
     pub(super) credentials: Credentials,
     pub(super) lifetime: Lifetime,
@@ -60,13 +60,13 @@ impl Login {
         &mut self,
         request: &ConnectRequest<'_>,
         scene: Scene<'_>,
-    ) -> Result<Claims, Refusal> {
+    ) -> Result<ConnectClaims, CommandRefusal> {
         Ok(if !request.token.is_empty() {
             self.count_token(scene)?;
             scene.verify(&request.token).map_err(|error| {
                 // SDKs get a new token and connect again.
                 let refusal = refused(&error, ErrorCode::TokenExpired, Disconnect::InvalidToken);
-                Refusal { named: named_user(&request.token), ..refusal }
+                CommandRefusal { named: named_user(&request.token), ..refusal }
             })?
         } else if scene.rules.channels.dev {
             let data = request.data.and_then(|data| serde_json::from_str(data.get()).ok());
@@ -76,13 +76,17 @@ impl Login {
             // Without a token, the connection itself is what an operator can revoke.
             let credentials =
                 Credentials { issued: Some(scene.unix_seconds()), ..Credentials::default() };
-            Claims { user: user.unwrap_or_default(), credentials, ..Claims::default() }
+            ConnectClaims {
+                user: user.unwrap_or_default(),
+                credentials,
+                ..ConnectClaims::default()
+            }
         } else if scene.rules.allowed.anonymous {
-            Claims::default()
+            ConnectClaims::default()
         } else {
             // SDKs take this code as final: without credentials, trying again changes nothing.
             let why = "none was sent, and client.allow_anonymous isn't set";
-            return Err(Refusal::of(Disconnect::InvalidToken, why, Cause::NoToken));
+            return Err(CommandRefusal::of(Disconnect::InvalidToken, why, Cause::NoToken));
         })
     }
 
@@ -92,7 +96,7 @@ impl Login {
         token: &str,
         user: &str,
         scene: Scene<'_>,
-    ) -> Result<Claims, Refusal> {
+    ) -> Result<ConnectClaims, CommandRefusal> {
         self.count_token(scene)?;
         let claims = scene.verify(token);
         if matches!(claims, Err(TokenError::Unreachable)) {
@@ -103,10 +107,10 @@ impl Login {
             .map_err(|error| refused(&error, Disconnect::Expired, Disconnect::InvalidToken))?;
         if claims.user != user {
             let why = "the new token is another user's: connect again with it";
-            return Err(Refusal::of(Disconnect::Expired, why, Cause::TokenClaim));
+            return Err(CommandRefusal::of(Disconnect::Expired, why, Cause::TokenClaim));
         }
         if self.is_revoked(&claims.credentials) {
-            return Err(Refusal::of(Disconnect::InvalidToken, REVOKED, Cause::TokenRevoked));
+            return Err(CommandRefusal::of(Disconnect::InvalidToken, REVOKED, Cause::TokenRevoked));
         }
         let mut claims = claims.kept(&scene.rules.memory);
         self.lifetime = claims.lifetime;
@@ -126,7 +130,7 @@ impl Login {
         held: Option<&mut Lifetime>,
         client: &ClientInfo,
         scene: Scene<'_>,
-    ) -> Result<Option<Grant>, Refusal> {
+    ) -> Result<Option<Grant>, CommandRefusal> {
         if token.is_empty() {
             return Ok(None);
         }
@@ -147,22 +151,22 @@ impl Login {
             "the token is for another connection".to_owned()
         } else if claims.grant.credentials.as_deref().is_some_and(|token| self.is_revoked(token)) {
             // The user may still be allowed to have another one.
-            return Err(Refusal::of(ErrorCode::TokenExpired, REVOKED, Cause::TokenRevoked));
+            return Err(CommandRefusal::of(ErrorCode::TokenExpired, REVOKED, Cause::TokenRevoked));
         } else {
             scene.must_have_memory(claims.grant.bytes())?;
             return Ok(Some(claims.grant.kept(&scene.rules.memory)));
         };
         // SDKs keep a token, and send it again when the client has another id, or another user.
-        Err(Refusal::of(ErrorCode::TokenExpired, wrong, Cause::TokenClaim))
+        Err(CommandRefusal::of(ErrorCode::TokenExpired, wrong, Cause::TokenClaim))
     }
 
     /// Counts a token before it is verified.
-    fn count_token(&mut self, scene: Scene<'_>) -> Result<(), Refusal> {
+    fn count_token(&mut self, scene: Scene<'_>) -> Result<(), CommandRefusal> {
         if self.pace.take(scene.unix_ms, scene.rules.bounds.tokens_burst()) {
             return Ok(());
         }
         let why = format!("the client sends more than {TOKENS_PER_SECOND} tokens a second");
-        Err(Refusal::because(ErrorCode::TooManyRequests, why))
+        Err(CommandRefusal::because(ErrorCode::TooManyRequests, why))
     }
 
     /// Notes which tokens of the user are revoked. Returns whether the client is connected by one of them.
@@ -195,7 +199,7 @@ impl Login {
 
 impl Scene<'_> {
     /// The claims of a connect token that still opens something.
-    fn verify(self, token: &str) -> Result<Claims, TokenError> {
+    fn verify(self, token: &str) -> Result<ConnectClaims, TokenError> {
         let claims = self.rules.tokens.verify(token, self.unix_seconds())?;
         self.check_end(claims.lifetime.expires, self.rules.times.expired)?;
         claims.unused.iter().for_each(|why| self.rules.refusals.note_unused(why));
@@ -219,12 +223,12 @@ impl Scene<'_> {
 }
 
 /// The refusal of a token. `curable`: the code if another token may be accepted; `fatal`: if none will be.
-fn refused(error: &TokenError, curable: impl Into<Code>, fatal: impl Into<Code>) -> Refusal {
+fn refused(error: &TokenError, curable: impl Into<Code>, fatal: impl Into<Code>) -> CommandRefusal {
     let code = match error {
         // SDKs send the same token again. This error doesn't end a connection that is open.
         _ if error.is_temporary() => ErrorCode::Internal.into(),
         _ if error.is_curable() => curable.into(),
         _ => fatal.into(),
     };
-    Refusal::of(code, error.to_string(), error.cause())
+    CommandRefusal::of(code, error.to_string(), error.cause())
 }

@@ -8,7 +8,7 @@ use crate::protocol::codes::{Disconnect, ErrorCode};
 
 use super::hooks::SILENT;
 use super::record::{METHODS, attributes_request};
-use super::{Effects, Refusal, Scene, Session};
+use super::{CommandRefusal, Effects, Scene, Session};
 use crate::gateway::refusals::Cause;
 use crate::gateway::token::granted::returned;
 
@@ -22,7 +22,7 @@ impl Session {
         request: &RpcRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         if METHODS.contains(&&*request.method) {
             let asked = attributes_request(id, request, &self.info.user, scene)?;
             return self.requests.ask(asked, &scene.rules.bounds, effects);
@@ -36,7 +36,7 @@ impl Session {
                 request.method,
                 METHODS.join(", ")
             );
-            return Err(Refusal::because(ErrorCode::NotAvailable, why));
+            return Err(CommandRefusal::because(ErrorCode::NotAvailable, why));
         }
         let answer = serde_json::json!({ "node": scene.rules.node.as_str() }).to_string();
         effects.reply(id, &Reply::Rpc(answer.as_bytes()));
@@ -51,11 +51,11 @@ impl Session {
         backend: &Arc<Backend>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let question = Question { method, ..Question::default() };
         if let Some(told) = self.consult(id, backend, question, scene, effects)? {
             let data = told.read(backend, returned)?;
-            let silent = || Refusal::because(ErrorCode::Internal, SILENT);
+            let silent = || CommandRefusal::because(ErrorCode::Internal, SILENT);
             effects.reply(id, &Reply::Rpc(&data.ok_or_else(silent)?));
         }
         Ok(())
@@ -87,11 +87,15 @@ impl Session {
     }
 
     /// Hands a message without an answer to a backend. If that fails, the client can't be told, and the log tells it.
-    pub(super) fn send(&mut self, scene: Scene<'_>, effects: &mut Effects) -> Result<(), Refusal> {
+    pub(super) fn send(
+        &mut self,
+        scene: Scene<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), CommandRefusal> {
         let Some(backend) = scene.rules.hooks.send() else {
             // The client would never learn that nobody takes its messages.
             let why = "nobody takes messages without an answer here: publish, or call a method";
-            return Err(Refusal::of(Disconnect::NotAvailable, why, Cause::NotAvailable));
+            return Err(CommandRefusal::of(Disconnect::NotAvailable, why, Cause::NotAvailable));
         };
         if let Err(refusal) = self.consult(0, backend, Question::default(), scene, effects) {
             refusal.note(&scene.rules.refusals, &self.info.user);

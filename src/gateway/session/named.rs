@@ -9,7 +9,7 @@ use crate::protocol::user::USER_SUBSCRIPTIONS_MAX;
 
 use super::subscribe::recover;
 use super::subscription::can_recover;
-use super::{Effects, Last, Phase, Refusal, Scene, Session, channel, limited};
+use super::{CommandRefusal, Effects, Last, Phase, Scene, Session, channel, limited};
 use crate::gateway::bookmark::Bookmark;
 use crate::gateway::token::Grant;
 
@@ -20,12 +20,12 @@ impl Session {
         request: &ConnectRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         // All that a connection can have had, with the channels of its user's record.
         let most = scene.rules.bounds.channels() + USER_SUBSCRIPTIONS_MAX;
         if request.subs.len() > most {
             let why = format!("the request names more than {most} channels");
-            return Err(Refusal::because(ErrorCode::LimitExceeded, why));
+            return Err(CommandRefusal::because(ErrorCode::LimitExceeded, why));
         }
         for (name, wanted) in &request.subs {
             let channel = channel(name)?;
@@ -73,12 +73,12 @@ impl Session {
         channel: &Channel,
         token: &str,
         scene: Scene<'_>,
-    ) -> Result<(Namespace, Option<Box<Grant>>), Refusal> {
+    ) -> Result<(Namespace, Option<Box<Grant>>), CommandRefusal> {
         let grant = self.granted(channel, token, scene)?;
         if grant.is_none() && scene.decides_about(channel).is_some() {
             let why =
                 "its hook isn't asked for clients that only receive: let the connect hook name it";
-            return Err(Refusal::because(ErrorCode::PermissionDenied, why));
+            return Err(CommandRefusal::because(ErrorCode::PermissionDenied, why));
         }
         let namespace = self.may_subscribe(channel, grant.is_some(), scene)?;
         Ok((namespace, grant.and_then(Grant::if_any)))

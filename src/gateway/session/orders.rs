@@ -60,7 +60,7 @@ impl About {
 
 /// A connection in the format of Centrifugo, with the node and the time that it has been there.
 #[derive(Serialize)]
-struct Description<'a> {
+struct DescribedClient<'a> {
     client: String,
     user: &'a str,
     app_name: &'a str,
@@ -174,7 +174,7 @@ impl Session {
     fn describe(&self, unread_bytes: usize, wire: Wire, scene: Scene<'_>) -> Bytes {
         let channels = self.subscriptions.all.iter().map(|(it, _)| (it.as_str(), BTreeMap::new()));
         let token = &self.login.credentials;
-        let description = Description {
+        let description = DescribedClient {
             client: self.info.client.to_string(),
             user: &self.info.user,
             app_name: &self.about.app_name,

@@ -13,7 +13,7 @@ use crate::protocol::version::{is_allowed, key_of};
 
 use super::hooks::WRONG;
 use super::refusal::unreadable;
-use super::{Asked, Effects, Expects, Refusal, Scene, Session, channel, namespace};
+use super::{Asked, CommandRefusal, Effects, Expects, Scene, Session, channel, namespace};
 use crate::gateway::token::granted::{Published, published};
 
 /// Longest idempotency key in bytes, as for the server API.
@@ -26,7 +26,7 @@ impl Session {
         request: &PublishRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let channel = channel(&request.channel)?;
         let namespace = namespace(&channel, scene)?;
         let mut told = None;
@@ -45,11 +45,11 @@ impl Session {
             self.requester(scene).must_have(Right::Publish, &channel, &namespace)?;
         }
         if !request.key.is_empty() {
-            return Err(Refusal::because(ErrorCode::NotAvailable, "channels have no keys"));
+            return Err(CommandRefusal::because(ErrorCode::NotAvailable, "channels have no keys"));
         }
-        let data = request
-            .data
-            .ok_or_else(|| Refusal::because(ErrorCode::BadRequest, "publish.data is missing"))?;
+        let data = request.data.ok_or_else(|| {
+            CommandRefusal::because(ErrorCode::BadRequest, "publish.data is missing")
+        })?;
         let message = Message {
             data: data.carried().map_err(unreadable)?,
             info: Some(self.subscriptions.info_in(&channel, &self.info)),
@@ -76,7 +76,7 @@ fn changed(
     backend: &Backend,
     namespace: &Namespace,
     scene: Scene<'_>,
-) -> Result<Ask, Refusal> {
+) -> Result<Ask, CommandRefusal> {
     let Published { data, tags, skip_history, idempotency_key, version, version_epoch } = told;
     let has_history = namespace.options().is_stream();
     let kept = has_history && !skip_history;
@@ -95,7 +95,7 @@ fn changed(
     };
     if !wrong.is_empty() {
         backend.note(&Failure::Wrong(wrong));
-        return Err(Refusal::because(ErrorCode::Internal, WRONG));
+        return Err(CommandRefusal::because(ErrorCode::Internal, WRONG));
     }
     if !data.is_empty() {
         message.data = data;

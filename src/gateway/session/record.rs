@@ -19,7 +19,7 @@ use crate::protocol::user::{UserChange, UserLimit};
 
 use super::named::place_in;
 use super::refusal::unreadable;
-use super::{Asked, Effects, Expects, Last, Refusal, Scene, Session};
+use super::{Asked, CommandRefusal, Effects, Expects, Last, Scene, Session};
 use crate::protocol::peer::{Attribute, Body, Query};
 
 /// The methods by which a client reads and changes its user's attributes.
@@ -84,15 +84,15 @@ pub(super) fn attributes_request(
     request: &RpcRequest<'_>,
     user: &str,
     scene: Scene<'_>,
-) -> Result<Asked, Refusal> {
-    let denied = |why| Err(Refusal::because(ErrorCode::PermissionDenied, why));
+) -> Result<Asked, CommandRefusal> {
+    let denied = |why| Err(CommandRefusal::because(ErrorCode::PermissionDenied, why));
     if !scene.rules.allowed.sessions && !scene.rules.channels.dev {
         return denied("client.allow_sessions isn't set");
     }
     if user.is_empty() {
         return denied("anonymous clients have no attributes");
     }
-    let bad = |why: String| Refusal::because(ErrorCode::BadRequest, why);
+    let bad = |why: String| CommandRefusal::because(ErrorCode::BadRequest, why);
     let channel = Channel::inbox(user).map_err(|error| bad(error.to_string()))?;
     let options = scene.rules.of(&channel).map(|n| n.options()).unwrap_or_default();
     let data = request.data.map(RawValue::get).filter(|data| *data != "null").unwrap_or("{}");
@@ -102,7 +102,7 @@ pub(super) fn attributes_request(
     Ok(Asked { channel, options, ask, expects: Some(Expects::Short(id)) })
 }
 
-fn session_ask(method: &str, mut arguments: Arguments<'_>) -> Result<Ask, Refusal> {
+fn session_ask(method: &str, mut arguments: Arguments<'_>) -> Result<Ask, CommandRefusal> {
     // An empty key counts as absent where it is optional.
     arguments.key.take_if(|key| method == "session_get" && key.is_empty());
     // Only `session_set` takes a value.
@@ -118,10 +118,11 @@ fn session_ask(method: &str, mut arguments: Arguments<'_>) -> Result<Ask, Refusa
         ("session_delete", Arguments { key: Some(key), value: None }) => UserChange::Delete { key },
         _ => {
             let why = "session_get takes a key or nothing, session_set key and value, session_delete a key";
-            return Err(Refusal::because(ErrorCode::BadRequest, why));
+            return Err(CommandRefusal::because(ErrorCode::BadRequest, why));
         }
     };
-    let refused = |error: UserLimit| Refusal::because(ErrorCode::LimitExceeded, error.to_string());
+    let refused =
+        |error: UserLimit| CommandRefusal::because(ErrorCode::LimitExceeded, error.to_string());
     change.check().map_err(refused)?;
     Ok(Ask::Operation(Body::User(change)))
 }

@@ -6,7 +6,7 @@ use crate::protocol::client::command::{RefreshRequest, SubRefreshRequest};
 use crate::protocol::codes::ErrorCode;
 
 use super::connect::server_side_channels;
-use super::{Code, Effects, Kind, Last, Refusal, Scene, Session, channel};
+use super::{Code, CommandRefusal, Effects, Kind, Last, Scene, Session, channel};
 use crate::gateway::refusals::Cause;
 use crate::gateway::rules::VERSION;
 use crate::gateway::token::Grant;
@@ -18,7 +18,7 @@ impl Session {
         request: &RefreshRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let claims = self.login.refresh(&request.token, &self.info.user, scene)?;
         let shown = self.subscriptions.shown(&self.info, scene);
         // A token without them leaves them as they are.
@@ -28,7 +28,7 @@ impl Session {
         match server_side_channels(&claims, scene) {
             Ok(channels) => self.follow_token(channels, scene, effects),
             // The client keeps what it has: an error reply would end it.
-            Err(why) => Refusal::of(ErrorCode::TokenExpired, why, Cause::TokenClaim)
+            Err(why) => CommandRefusal::of(ErrorCode::TokenExpired, why, Cause::TokenClaim)
                 .note(&scene.rules.refusals, &self.info.user),
         }
         self.subscriptions.show_anew(&shown, &self.info, scene, effects);
@@ -66,11 +66,11 @@ impl Session {
         request: &SubRefreshRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let channel = channel(&request.channel)?;
         if self.subscriptions.all.get(&channel).is_none_or(|it| it.kind == Kind::ServerSide) {
             let why = "the client has no subscription of its own to this channel";
-            return Err(Refusal::because(ErrorCode::PermissionDenied, why));
+            return Err(CommandRefusal::because(ErrorCode::PermissionDenied, why));
         }
         let grant = self.granted(&channel, &request.token, scene);
         if grant.as_ref().is_err_and(|it| it.code == Code::Error(ErrorCode::TokenExpired)) {
@@ -80,7 +80,10 @@ impl Session {
         }
         let grant = grant?;
         let Some(grant) = grant else {
-            return Err(Refusal::because(ErrorCode::BadRequest, "sub_refresh.token is missing"));
+            return Err(CommandRefusal::because(
+                ErrorCode::BadRequest,
+                "sub_refresh.token is missing",
+            ));
         };
         let ttl = grant.lifetime.ttl(false, scene.unix_seconds());
         let shown = self.subscriptions.shown(&self.info, scene);
@@ -98,7 +101,7 @@ impl Session {
         channel: &Channel,
         token: &str,
         scene: Scene<'_>,
-    ) -> Result<Option<Grant>, Refusal> {
+    ) -> Result<Option<Grant>, CommandRefusal> {
         let held = self.subscriptions.lifetime_mut(channel);
         self.login.grant(channel, token, held, &self.info, scene)
     }

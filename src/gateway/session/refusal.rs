@@ -14,7 +14,7 @@ const WHY_MAX: usize = 300;
 
 /// Why a command isn't carried out.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct CommandRefusal {
     pub(super) code: Code,
     /// The mistake and how to correct it; empty if the code is enough.
     pub(super) why: Cow<'static, str>,
@@ -30,7 +30,7 @@ pub(super) enum Code {
     Close(Disconnect),
 }
 
-impl Refusal {
+impl CommandRefusal {
     pub(super) fn because(code: impl Into<Code>, why: impl Into<Cow<'static, str>>) -> Self {
         let code = code.into();
         let cause = match code {
@@ -105,24 +105,25 @@ pub(super) fn closing(error: ErrorCode, cause: Option<Cause>) -> Disconnect {
 }
 
 /// Refuses a command that is over a limit. The refusal is counted and logged already.
-pub(super) fn limited(code: impl Into<Code>, over: Over) -> Refusal {
-    Refusal { code: code.into(), why: over.to_string().into(), cause: None, named: None }
+pub(super) fn limited(code: impl Into<Code>, over: Over) -> CommandRefusal {
+    CommandRefusal { code: code.into(), why: over.to_string().into(), cause: None, named: None }
 }
 
-pub(super) fn channel(name: &str) -> Result<Channel, Refusal> {
-    Channel::parse(name).map_err(|error| Refusal::because(ErrorCode::BadRequest, error.to_string()))
+pub(super) fn channel(name: &str) -> Result<Channel, CommandRefusal> {
+    Channel::parse(name)
+        .map_err(|error| CommandRefusal::because(ErrorCode::BadRequest, error.to_string()))
 }
 
 /// Refuses a payload that the parsers of other clients couldn't read.
-pub(super) fn unreadable(error: PayloadError) -> Refusal {
-    Refusal::because(ErrorCode::BadRequest, error.to_string())
+pub(super) fn unreadable(error: PayloadError) -> CommandRefusal {
+    CommandRefusal::because(ErrorCode::BadRequest, error.to_string())
 }
 
 /// The namespace of a channel.
-pub(super) fn namespace(channel: &Channel, scene: Scene<'_>) -> Result<Namespace, Refusal> {
+pub(super) fn namespace(channel: &Channel, scene: Scene<'_>) -> Result<Namespace, CommandRefusal> {
     scene.rules.of(channel).ok_or_else(|| {
         let table = scene.rules.channels.table(channel);
-        Refusal::because(ErrorCode::UnknownChannel, format!("[{table}] isn't configured"))
+        CommandRefusal::because(ErrorCode::UnknownChannel, format!("[{table}] isn't configured"))
     })
 }
 
@@ -132,7 +133,7 @@ pub(super) fn switched_off(
     channel: &Channel,
     setting: &str,
     scene: Scene<'_>,
-) -> Refusal {
+) -> CommandRefusal {
     let why = match scene.rules.channels.table(channel) {
         Table::Status if setting == "allow_subscribe" => {
             format!(
@@ -142,32 +143,32 @@ pub(super) fn switched_off(
         Table::Status => format!("{channel} only tells whether a user is connected"),
         table => format!("{table}.{setting} isn't set"),
     };
-    Refusal::because(code, why)
+    CommandRefusal::because(code, why)
 }
 
 /// The refusal of something about which a backend would have to decide for a client of another protocol.
-pub(super) fn unasked(hook: &str) -> Refusal {
+pub(super) fn unasked(hook: &str) -> CommandRefusal {
     let why = format!("its {hook} isn't asked for clients of other protocols");
-    Refusal::because(ErrorCode::PermissionDenied, why)
+    CommandRefusal::because(ErrorCode::PermissionDenied, why)
 }
 
 impl Scene<'_> {
     /// Refuses a user id that is too long.
-    pub(super) fn must_fit(self, user: &str) -> Result<(), Refusal> {
+    pub(super) fn must_fit(self, user: &str) -> Result<(), CommandRefusal> {
         let (bytes, most) = (user.len(), self.rules.bounds.user_bytes_max);
         if bytes <= most as usize {
             return Ok(());
         }
         let why = format!("the user id has {bytes} bytes; at most {most} are allowed");
-        Err(Refusal::of(Disconnect::InvalidToken, why, Cause::TokenClaim))
+        Err(CommandRefusal::of(Disconnect::InvalidToken, why, Cause::TokenClaim))
     }
 
     /// Refuses what would make the node keep so many more bytes for a client than it has room for.
-    pub(super) fn must_have_memory(self, bytes: usize) -> Result<(), Refusal> {
+    pub(super) fn must_have_memory(self, bytes: usize) -> Result<(), CommandRefusal> {
         if self.rules.memory.has_room_for_client(bytes) {
             return Ok(());
         }
         let why = "this node is near `memory_max` and keeps nothing more for clients";
-        Err(Refusal::of(ErrorCode::NoMemory, why, Cause::Memory))
+        Err(CommandRefusal::of(ErrorCode::NoMemory, why, Cause::Memory))
     }
 }

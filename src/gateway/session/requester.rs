@@ -16,7 +16,8 @@ use crate::protocol::peer::{Answer, Query};
 use super::refusal::{unasked, unreadable};
 use super::subscribe::refusal;
 use super::{
-    Asked, Expects, Refusal, Scene, Session, Subscriptions, channel, namespace, switched_off,
+    Asked, ClientSubscriptions, CommandRefusal, Expects, Scene, Session, channel, namespace,
+    switched_off,
 };
 use crate::gateway::dialect::{Dialect, Utterance};
 use crate::gateway::rules::HISTORY_BYTES_MAX;
@@ -24,13 +25,13 @@ use crate::gateway::rules::HISTORY_BYTES_MAX;
 /// See the module.
 pub(super) struct Requester<'a> {
     client: &'a ClientInfo,
-    subscriptions: &'a Subscriptions,
+    subscriptions: &'a ClientSubscriptions,
     scene: Scene<'a>,
 }
 
 /// A history request that names only an offset. It waits for the present epoch.
 #[derive(Debug)]
-pub(in crate::gateway) struct Since {
+pub(in crate::gateway) struct HistorySince {
     pub(super) id: u32,
     channel: Channel,
     offset: u64,
@@ -51,13 +52,13 @@ impl Requester<'_> {
         right: Right,
         channel: &Channel,
         namespace: &Namespace,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let subscribed = self.subscriptions.is_subscriber(channel);
         let client = Applicant { user: &self.client.user, subscribed };
         let code = ErrorCode::PermissionDenied;
         namespace.permits(right, channel, client).map_err(|denied| match denied {
             Denied::Unset(option) => switched_off(code, channel, option, self.scene),
-            Denied::Never(why) => Refusal::because(code, why),
+            Denied::Never(why) => CommandRefusal::because(code, why),
         })
     }
 
@@ -66,12 +67,12 @@ impl Requester<'_> {
         &self,
         Utterance { channel, data, tags }: Utterance,
         dialect: &dyn Dialect,
-    ) -> Result<Asked, Refusal> {
+    ) -> Result<Asked, CommandRefusal> {
         let Self { client, subscriptions, scene } = *self;
         let namespace = namespace(&channel, scene)?;
         if !subscriptions.is_subscriber(&channel) {
             let why = "only subscribers may publish to a channel";
-            return Err(Refusal::because(ErrorCode::PermissionDenied, why));
+            return Err(CommandRefusal::because(ErrorCode::PermissionDenied, why));
         }
         if scene.rules.hooks.of(&namespace.publish_hook).is_some() {
             return Err(unasked("publish_hook"));
@@ -79,7 +80,7 @@ impl Requester<'_> {
         let (bytes, most) = (data.len(), scene.rules.bounds.message_bytes());
         if bytes > most {
             let why = format!("the data has {bytes} bytes; at most {most} are allowed");
-            return Err(Refusal::because(ErrorCode::LimitExceeded, why));
+            return Err(CommandRefusal::because(ErrorCode::LimitExceeded, why));
         }
         payload::check(str::from_utf8(&data).unwrap_or_default()).map_err(unreadable)?;
         let info = Some(subscriptions.info_in(&channel, client));
@@ -97,7 +98,7 @@ impl Requester<'_> {
         id: u32,
         request: &ChannelRequest<'_>,
         query: Query,
-    ) -> Result<Asked, Refusal> {
+    ) -> Result<Asked, CommandRefusal> {
         let channel = channel(&request.channel)?;
         let namespace = namespace(&channel, self.scene)?;
         if !namespace.presence {
@@ -111,7 +112,11 @@ impl Requester<'_> {
         Ok(Asked { channel, options: namespace.options(), ask: Ask::Read(query), expects })
     }
 
-    pub(super) fn history(&self, id: u32, request: &HistoryRequest<'_>) -> Result<Asked, Refusal> {
+    pub(super) fn history(
+        &self,
+        id: u32,
+        request: &HistoryRequest<'_>,
+    ) -> Result<Asked, CommandRefusal> {
         let channel = channel(&request.channel)?;
         let namespace = namespace(&channel, self.scene)?;
         if !namespace.options().is_stream() {
@@ -132,12 +137,12 @@ impl Requester<'_> {
         let mut expects = Expects::Long(id);
         if !epoch.is_empty() {
             let why = "history.since.epoch isn't one of this cluster";
-            let unknown = |_| Refusal::because(ErrorCode::UnrecoverablePosition, why);
+            let unknown = |_| CommandRefusal::because(ErrorCode::UnrecoverablePosition, why);
             let epoch = epoch.parse().map_err(unknown)?;
             wanted.since = Some(Position { epoch, offset });
         } else if offset > 0 {
             wanted = page(0, None, false);
-            let since = Since { id, channel: channel.clone(), offset, limit, reverse };
+            let since = HistorySince { id, channel: channel.clone(), offset, limit, reverse };
             expects = Expects::HistoryEpoch(since);
         }
         let (options, ask) = (namespace.options(), Ask::Read(Query::History(wanted)));
@@ -145,11 +150,11 @@ impl Requester<'_> {
     }
 }
 
-impl Since {
+impl HistorySince {
     /// Asks for the history behind the offset, now that the epoch is known.
-    pub(super) fn ask(self, reply: &CoreReply, scene: Scene<'_>) -> Result<Asked, Refusal> {
+    pub(super) fn ask(self, reply: &CoreReply, scene: Scene<'_>) -> Result<Asked, CommandRefusal> {
         let Self { id, channel, offset, limit, reverse } = self;
-        let refused = || Refusal::because(refusal(reply), "");
+        let refused = || CommandRefusal::because(refusal(reply), "");
         let namespace = scene.rules.of(&channel).ok_or_else(refused)?;
         let CoreReply::Read(answer) = reply else { return Err(refused()) };
         let Answer::History { position: top, .. } = &**answer else { return Err(refused()) };

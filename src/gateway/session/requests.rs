@@ -1,15 +1,15 @@
 //! The requests of a client that wait for answers of the cores. The shard lets further commands wait when there are too
 //! many.
 use super::effects::Asked;
-use super::{Effects, Refusal};
+use super::{CommandRefusal, Effects};
 use crate::config::Bounds;
 use crate::protocol::codes::ErrorCode;
 
 /// Counts them.
 #[derive(Debug, Default)]
-pub(in crate::gateway) struct Requests(usize);
+pub(in crate::gateway) struct OpenRequests(usize);
 
-impl Requests {
+impl OpenRequests {
     pub(super) fn is_empty(&self) -> bool {
         self.0 == 0
     }
@@ -30,7 +30,7 @@ impl Requests {
         asked: Asked,
         bounds: &Bounds,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         // The shard lets commands wait before. This is for those that ask for more than one thing.
         if self.0 >= 2 * bounds.requests() {
             return Err(too_many());
@@ -47,7 +47,7 @@ impl Requests {
 }
 
 /// The refusal of a command that would have to wait with too many others.
-pub(super) fn too_many() -> Refusal {
+pub(super) fn too_many() -> CommandRefusal {
     let why = "too many requests of this client wait for answers";
-    Refusal::because(ErrorCode::TooManyRequests, why)
+    CommandRefusal::because(ErrorCode::TooManyRequests, why)
 }

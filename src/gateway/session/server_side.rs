@@ -12,8 +12,8 @@ use crate::protocol::peer::Subscribed;
 use super::subscribe::place_before;
 use super::subscription::{can_recover, ends};
 use super::{
-    Asked, Effects, Expects, Joined, Kind, Last, Phase, Refusal, Scene, Session, State,
-    Subscription, Wanted, namespace,
+    Asked, ClientSubscription, CommandRefusal, Effects, Expects, Joined, Kind, Last, Phase, Scene,
+    Session, SubscriptionState, WantedPublications, namespace,
 };
 use crate::gateway::token::Grant;
 
@@ -70,8 +70,10 @@ impl Session {
             return;
         }
         effects.ends_anew |= ends(grant.as_deref());
-        let state = State::Unready { wanted: Box::new(Wanted { from, wishes: None, last }) };
-        let subscription = Subscription { state, kind: Kind::ServerSide, grant };
+        let state = SubscriptionState::Unready {
+            wanted: Box::new(WantedPublications { from, wishes: None, last }),
+        };
+        let subscription = ClientSubscription { state, kind: Kind::ServerSide, grant };
         self.subscriptions.all.insert(channel.clone(), subscription);
         if self.ask_server_side(channel, from, last, scene, effects).is_err() {
             effects.unready = true;
@@ -89,7 +91,7 @@ impl Session {
         last: Last,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let namespace = namespace(channel, scene)?;
         let attempt = self.subscriptions.next_attempt();
         let Some(subscription) = self.subscriptions.all.get_mut(channel) else { return Ok(()) };
@@ -102,8 +104,8 @@ impl Session {
         let (channel, options) = (channel.clone(), namespace.options());
         let asked = Asked { channel, options, ask, expects };
         self.requests.ask(asked, &scene.rules.bounds, effects)?;
-        let wanted = Box::new(Wanted { from, wishes: None, last });
-        subscription.state = State::Asked { attempt, wanted };
+        let wanted = Box::new(WantedPublications { from, wishes: None, last });
+        subscription.state = SubscriptionState::Asked { attempt, wanted };
         Ok(())
     }
 
@@ -116,7 +118,9 @@ impl Session {
         effects: &mut Effects,
     ) {
         let Some(subscription) = self.subscriptions.all.get_mut(&channel) else { return };
-        let State::Asked { attempt: current, wanted } = &subscription.state else { return };
+        let SubscriptionState::Asked { attempt: current, wanted } = &subscription.state else {
+            return;
+        };
         let (mut from, last) = (wanted.from, wanted.last);
         if *current != attempt {
             return;
@@ -124,7 +128,7 @@ impl Session {
         let CoreReply::Subscribed(Subscribed { position, recovered, publications, user }) = reply
         else {
             // It isn't ready, or nobody knows whether it is. Meanwhile the client keeps its position.
-            subscription.state = State::Unready { wanted: wanted.clone() };
+            subscription.state = SubscriptionState::Unready { wanted: wanted.clone() };
             effects.unready = true;
             return self.settle(None, scene, effects);
         };
@@ -140,7 +144,7 @@ impl Session {
             from = Recover::No;
         }
         let Some(subscription) = self.subscriptions.all.get_mut(&channel) else { return };
-        subscription.state = State::Active;
+        subscription.state = SubscriptionState::Active;
         let data = subscription.data(&user);
         let joined = Joined { channel: channel.clone(), kind: Kind::ServerSide, wishes: None };
         effects.joined.push(joined);
@@ -182,7 +186,7 @@ impl Session {
     /// Asks again for the server-side subscriptions that weren't ready.
     pub(in crate::gateway) fn retry_unready(&mut self, scene: Scene<'_>, effects: &mut Effects) {
         let unready = self.subscriptions.unready().map(|(it, wanted)| (it.clone(), wanted.clone()));
-        for (channel, Wanted { from, last, .. }) in unready.collect::<Vec<_>>() {
+        for (channel, WantedPublications { from, last, .. }) in unready.collect::<Vec<_>>() {
             if self.ask_server_side(&channel, from, last, scene, effects).is_err() {
                 effects.unready = true;
             }

@@ -18,10 +18,10 @@ use crate::protocol::peer::Subscribed;
 
 use super::frames::FRAME_BYTES;
 use super::subscription::{can_recover, ends};
-use super::subscriptions::Answered;
+use super::subscriptions::AnsweredCommands;
 use super::{
-    Asked, Effects, Expects, Joined, Kind, Last, Refusal, Scene, Session, State, Subscription,
-    Wanted, Wishes, channel, namespace,
+    Asked, ClientSubscription, CommandRefusal, Effects, Expects, Joined, Kind, Last, Scene,
+    Session, SubscriptionState, WantedPublications, Wishes, channel, namespace,
 };
 use crate::gateway::token::granted::subscribed;
 use crate::gateway::token::{Grant, TokenError};
@@ -43,11 +43,11 @@ impl Session {
         request: &SubscribeRequest<'_>,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         let channel = channel(&request.channel)?;
         if request.kind != 0 {
             let why = "subscriptions other than to a stream aren't served";
-            return Err(Refusal::because(ErrorCode::NotAvailable, why));
+            return Err(CommandRefusal::because(ErrorCode::NotAvailable, why));
         }
         scene.must_have_memory(0)?;
         let mut grant = self.granted(&channel, &request.token, scene)?;
@@ -76,7 +76,7 @@ impl Session {
             (true, _) => Kind::Resubscribing,
         };
         let from = if recoverable { recover(request) } else { Recover::No };
-        let wanted = Box::new(Wanted { from, wishes, last: Last::No });
+        let wanted = Box::new(WantedPublications { from, wishes, last: Last::No });
         let most = scene.rules.bounds.requests();
         if self.subscriptions.ask_again(id, &channel, kind, &wanted, most)? {
             if let Some(subscription) = self.subscriptions.all.get_mut(&channel) {
@@ -86,7 +86,8 @@ impl Session {
         }
         let attempt = self.subscriptions.next_attempt();
         effects.ends_anew |= ends(grant.as_deref());
-        let subscription = Subscription { state: State::Asked { attempt, wanted }, kind, grant };
+        let subscription =
+            ClientSubscription { state: SubscriptionState::Asked { attempt, wanted }, kind, grant };
         let by = AskedBy {
             channel: channel.clone(),
             id,
@@ -118,7 +119,7 @@ impl Session {
         channel: &Channel,
         granted: bool,
         scene: Scene<'_>,
-    ) -> Result<Namespace, Refusal> {
+    ) -> Result<Namespace, CommandRefusal> {
         let gives_way = self.assignments.gives_way(channel);
         let most = scene.rules.bounds.channels();
         self.subscriptions.must_have_place(channel, gives_way, most)?;
@@ -129,7 +130,7 @@ impl Session {
         if scene.rules.tokens.is_private(channel.as_str()) {
             let why =
                 "channels whose names begin so need a subscription token: see token.private_prefix";
-            return Err(Refusal::because(ErrorCode::PermissionDenied, why));
+            return Err(CommandRefusal::because(ErrorCode::PermissionDenied, why));
         }
         self.requester(scene).must_have(Right::Subscribe, channel, &namespace)?;
         Ok(namespace)
@@ -143,7 +144,7 @@ impl Session {
         effects: &mut Effects,
     ) {
         let answered = self.subscriptions.answered(&asked, effects);
-        let Some(Answered { ids, dropped }) = answered else { return };
+        let Some(AnsweredCommands { ids, dropped }) = answered else { return };
         let channel = &asked.channel;
         let result = match reply {
             CoreReply::Subscribed(answer)
@@ -169,7 +170,7 @@ impl Session {
     }
 }
 
-impl Subscription {
+impl ClientSubscription {
     /// Begins the deliveries that an answer allows, and tells the client so.
     fn begin(
         &mut self,
@@ -181,8 +182,12 @@ impl Subscription {
         effects: &mut Effects,
     ) {
         let Subscribed { position, recovered, publications, user } = answer;
-        let before = std::mem::replace(&mut self.state, State::Active);
-        let (State::Asked { wanted, .. } | State::Dropped { wanted, .. }) = before else { return };
+        let before = std::mem::replace(&mut self.state, SubscriptionState::Active);
+        let (SubscriptionState::Asked { wanted, .. } | SubscriptionState::Dropped { wanted, .. }) =
+            before
+        else {
+            return;
+        };
         let (wishes, kind) = (wanted.wishes, self.kind);
         let delta = wishes.as_ref().is_some_and(|wishes| wishes.delta);
         let wanted = wishes.as_ref().and_then(|wishes| wishes.wanted(&publications));

@@ -24,8 +24,8 @@ pub(in crate::gateway) enum Kind {
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Subscription {
-    pub(super) state: State,
+pub(super) struct ClientSubscription {
+    pub(super) state: SubscriptionState,
     pub(super) kind: Kind,
     /// All that a token or a backend gives the client there; `None` = nothing more than the subscription.
     pub(super) grant: Option<Box<Grant>>,
@@ -33,7 +33,7 @@ pub(super) struct Subscription {
 
 /// The publications that a subscription is to bring.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct WantedPublications {
     pub(super) from: Recover,
     pub(super) wishes: Option<Box<Wishes>>,
     pub(super) last: Last,
@@ -53,14 +53,14 @@ pub(super) enum Last {
 /// How far a subscription has come. Positions are boxed, because an active subscription has none, and most
 /// are active.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum SubscriptionState {
     /// The session has asked the cores. Replies to earlier attempts don't count.
-    Asked { attempt: u64, wanted: Box<Wanted> },
+    Asked { attempt: u64, wanted: Box<WantedPublications> },
     /// The client unsubscribed before the cores answered. Their answer ends the subscription, unless the
     /// client subscribes again first, as pages do that are built twice.
-    Dropped { attempt: u64, wanted: Box<Wanted> },
+    Dropped { attempt: u64, wanted: Box<WantedPublications> },
     /// A server-side subscription wasn't ready. The session will ask for it again.
-    Unready { wanted: Box<Wanted> },
+    Unready { wanted: Box<WantedPublications> },
     /// Deliveries go to the client.
     Active,
     /// The client must subscribe again. An unsubscribe push will tell it.
@@ -70,14 +70,14 @@ pub(super) enum State {
     Awaited,
 }
 
-impl State {
+impl SubscriptionState {
     /// Whether the owner counts it as subscribed.
     pub(super) fn is_attached(&self) -> bool {
         !matches!(self, Self::Lapsed | Self::Awaited)
     }
 }
 
-impl Subscription {
+impl ClientSubscription {
     /// The client as others see it in the channel.
     pub(super) fn info(&self, client: &ClientInfo) -> ClientInfo {
         let grant = self.grant.as_ref();

@@ -12,17 +12,20 @@ use crate::small_map::SmallMap;
 
 use super::requests::too_many;
 use super::subscribe::AskedBy;
-use super::{Asked, Effects, Kind, Refusal, Scene, State, Subscription, Wanted};
+use super::{
+    Asked, ClientSubscription, CommandRefusal, Effects, Kind, Scene, SubscriptionState,
+    WantedPublications,
+};
 use crate::gateway::rules::Rules;
 use crate::gateway::token::Lifetime;
 
-/// See [`Subscriptions::shown`].
+/// See [`ClientSubscriptions::shown`].
 type Shown = BTreeMap<Channel, (ClientInfo, ChannelOptions)>;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(in crate::gateway) struct Subscriptions {
-    pub(super) all: SmallMap<Channel, Subscription>,
+pub(in crate::gateway) struct ClientSubscriptions {
+    pub(super) all: SmallMap<Channel, ClientSubscription>,
     /// Counts the attempts.
     attempts: u64,
     crossed: Option<Box<CrossedAttempts>>,
@@ -39,13 +42,13 @@ struct CrossedAttempts {
 }
 
 /// The commands that get the answer to an attempt.
-pub(super) struct Answered {
+pub(super) struct AnsweredCommands {
     pub(super) ids: Vec<u32>,
     /// Whether the client has unsubscribed since.
     pub(super) dropped: bool,
 }
 
-impl Subscriptions {
+impl ClientSubscriptions {
     /// Removes a subscription and stops its deliveries.
     pub(super) fn remove(
         &mut self,
@@ -53,7 +56,7 @@ impl Subscriptions {
         client: ClientId,
         scene: Scene<'_>,
         effects: &mut Effects,
-    ) -> Option<Subscription> {
+    ) -> Option<ClientSubscription> {
         let subscription = self.all.remove(channel)?;
         if subscription.state.is_attached() {
             effects.let_go(channel.clone(), client, scene);
@@ -79,7 +82,9 @@ impl Subscriptions {
     /// Whether the client may do what subscribers may. Commands are carried out in order, so a subscription
     /// counts as soon as the client has asked for it.
     pub(super) fn is_subscriber(&self, channel: &Channel) -> bool {
-        self.all.get(channel).is_some_and(|it| !matches!(it.state, State::Dropped { .. }))
+        self.all
+            .get(channel)
+            .is_some_and(|it| !matches!(it.state, SubscriptionState::Dropped { .. }))
     }
 
     /// Refuses a subscription of the client's own if it has one already, or `most` others. `gives_way`: one that the
@@ -89,22 +94,24 @@ impl Subscriptions {
         channel: &Channel,
         gives_way: bool,
         most: usize,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CommandRefusal> {
         match self.all.get(channel) {
             // The owner no longer counts the client as subscribed, so it may subscribe again.
             Some(subscription) if !subscription.state.is_attached() => {}
-            Some(Subscription { kind: Kind::ServerSide, .. }) if gives_way => {}
+            Some(ClientSubscription { kind: Kind::ServerSide, .. }) if gives_way => {}
             // The client has given up its earlier command: an SDK doesn't ask twice.
-            Some(Subscription {
-                kind, state: State::Asked { .. } | State::Dropped { .. }, ..
+            Some(ClientSubscription {
+                kind,
+                state: SubscriptionState::Asked { .. } | SubscriptionState::Dropped { .. },
+                ..
             }) if *kind != Kind::ServerSide => {}
-            Some(_) => return Err(Refusal::because(ErrorCode::AlreadySubscribed, "")),
+            Some(_) => return Err(CommandRefusal::because(ErrorCode::AlreadySubscribed, "")),
             None if self.count() >= most => {
                 // Subscriptions that never came again make room.
-                self.all.retain(|_, subscription| subscription.state != State::Awaited);
+                self.all.retain(|_, subscription| subscription.state != SubscriptionState::Awaited);
                 if self.count() >= most {
                     let why = format!("the client has {most} channels already");
-                    return Err(Refusal::because(ErrorCode::LimitExceeded, why));
+                    return Err(CommandRefusal::because(ErrorCode::LimitExceeded, why));
                 }
             }
             None => {}
@@ -113,9 +120,9 @@ impl Subscriptions {
     }
 
     /// The server-side subscriptions for which the cores must be asked again.
-    pub(super) fn unready(&self) -> impl Iterator<Item = (&Channel, &Wanted)> {
+    pub(super) fn unready(&self) -> impl Iterator<Item = (&Channel, &WantedPublications)> {
         self.all.iter().filter_map(|(channel, subscription)| match &subscription.state {
-            State::Unready { wanted } => Some((channel, &**wanted)),
+            SubscriptionState::Unready { wanted } => Some((channel, &**wanted)),
             _ => None,
         })
     }
@@ -127,7 +134,10 @@ impl Subscriptions {
 
     /// Counts the channels to which the client is subscribed or is about to be.
     fn count(&self) -> usize {
-        self.all.values().filter(|it| !matches!(it.state, State::Dropped { .. })).count()
+        self.all
+            .values()
+            .filter(|it| !matches!(it.state, SubscriptionState::Dropped { .. }))
+            .count()
     }
 
     /// Whether the session has already asked the cores for the same subscription. Their answer then counts
@@ -137,13 +147,13 @@ impl Subscriptions {
         id: u32,
         channel: &Channel,
         kind: Kind,
-        wanted: &Wanted,
+        wanted: &WantedPublications,
         most: usize,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, CommandRefusal> {
         let asked = self.all.get_mut(channel).filter(|subscription| subscription.kind == kind);
         let Some(subscription) = asked else { return Ok(false) };
-        let (State::Asked { attempt, wanted: before } | State::Dropped { attempt, wanted: before }) =
-            &subscription.state
+        let (SubscriptionState::Asked { attempt, wanted: before }
+        | SubscriptionState::Dropped { attempt, wanted: before }) = &subscription.state
         else {
             return Ok(false);
         };
@@ -156,36 +166,43 @@ impl Subscriptions {
             return Err(too_many());
         }
         let attempt = *attempt;
-        subscription.state = State::Asked { attempt, wanted: Box::new(wanted.clone()) };
+        subscription.state = SubscriptionState::Asked { attempt, wanted: Box::new(wanted.clone()) };
         doubles.push((attempt, id));
         Ok(true)
     }
 
     /// Finds out whom the answer to an attempt concerns. `None` = nobody any more, and the client has been told why.
-    pub(super) fn answered(&mut self, asked: &AskedBy, effects: &mut Effects) -> Option<Answered> {
+    pub(super) fn answered(
+        &mut self,
+        asked: &AskedBy,
+        effects: &mut Effects,
+    ) -> Option<AnsweredCommands> {
         let doubles = self.crossed.iter_mut().flat_map(|crossed| {
             crossed.doubles.extract_if(.., |(attempt, _)| *attempt == asked.attempt)
         });
         let ids: Vec<_> = std::iter::once(asked.id).chain(doubles.map(|(_, id)| id)).collect();
         let (attempt, dropped) = match self.all.get(&asked.channel).map(|it| &it.state) {
-            Some(State::Asked { attempt, .. }) => (*attempt, false),
-            Some(State::Dropped { attempt, .. }) => (*attempt, true),
+            Some(SubscriptionState::Asked { attempt, .. }) => (*attempt, false),
+            Some(SubscriptionState::Dropped { attempt, .. }) => (*attempt, true),
             _ => {
                 // SDKs try again after an internal error, but not after `PermissionDenied`. They ignored the push that
                 // told them of the end, because they weren't subscribed yet.
                 let crossed = self.crossed.as_mut();
                 let ended = match crossed.is_some_and(|it| it.withdrawn.remove(&asked.attempt)) {
-                    false => Refusal::because(ErrorCode::Internal, "it ended before it began"),
-                    true => {
-                        Refusal::because(ErrorCode::PermissionDenied, "the server has ended it")
+                    false => {
+                        CommandRefusal::because(ErrorCode::Internal, "it ended before it began")
                     }
+                    true => CommandRefusal::because(
+                        ErrorCode::PermissionDenied,
+                        "the server has ended it",
+                    ),
                 };
                 ids.iter().for_each(|id| effects.refuse(*id, ended.clone()));
                 return None;
             }
         };
         if attempt == asked.attempt {
-            return Some(Answered { ids, dropped });
+            return Some(AnsweredCommands { ids, dropped });
         }
         // The client has asked for something else since. The answer to that is for all its commands.
         self.crossed
@@ -210,15 +227,15 @@ impl Subscriptions {
         effects: &mut Effects,
     ) {
         let Some(subscription) = self.all.get_mut(channel) else { return };
-        subscription.state = State::Lapsed;
+        subscription.state = SubscriptionState::Lapsed;
         effects.let_go(channel.clone(), client, scene);
     }
 
     /// Makes the client subscribe again, unless it has ended or renewed the subscription itself.
     pub(in crate::gateway) fn tell_lapsed(&mut self, channel: &Channel, effects: &mut Effects) {
-        let lapsed = self.all.get_mut(channel).filter(|it| it.state == State::Lapsed);
+        let lapsed = self.all.get_mut(channel).filter(|it| it.state == SubscriptionState::Lapsed);
         if let Some(subscription) = lapsed {
-            subscription.state = State::Awaited;
+            subscription.state = SubscriptionState::Awaited;
             let why = Unsubscribe::InsufficientState;
             effects.push(&Push::Unsubscribe { channel: channel.as_str(), why });
         }
@@ -246,7 +263,7 @@ impl Subscriptions {
 
     /// How others see the client in each channel to which it is subscribed, with the channel's options.
     pub(super) fn shown(&self, client: &ClientInfo, scene: Scene<'_>) -> Shown {
-        let active = self.all.iter().filter(|(_, it)| it.state == State::Active);
+        let active = self.all.iter().filter(|(_, it)| it.state == SubscriptionState::Active);
         let shown = active.filter_map(|(channel, subscription)| {
             let namespace = scene.rules.of(channel)?;
             let info = subscription.shown(client, &namespace)?;

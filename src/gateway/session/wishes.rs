@@ -9,7 +9,7 @@ use crate::protocol::client::command::SubscribeRequest;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::Publication;
 
-use super::{Refusal, Scene, switched_off};
+use super::{CommandRefusal, Scene, switched_off};
 
 /// The only delta format that SDKs know.
 const FOSSIL: &str = "fossil";
@@ -45,7 +45,7 @@ impl Wishes {
         channel: &Channel,
         namespace: &Namespace,
         scene: Scene<'_>,
-    ) -> Result<Option<Box<Self>>, Refusal> {
+    ) -> Result<Option<Box<Self>>, CommandRefusal> {
         let Some(filter) = request.tf.clone() else {
             // A publication that is dropped for a slow client would be missing in what it keeps.
             let keeps_all = namespace.slow_reader == SlowReader::Disconnect;
@@ -57,7 +57,7 @@ impl Wishes {
             return Err(switched_off(code, channel, "allow_tags_filter", scene));
         }
         let filter = Filter::try_from(filter)
-            .map_err(|error| Refusal::because(ErrorCode::BadRequest, error.to_string()))?;
+            .map_err(|error| CommandRefusal::because(ErrorCode::BadRequest, error.to_string()))?;
         let _meter = scene.rules.memory.taken(filter.bytes());
         let filter = Some(Arc::new(Sieve { filter, _meter }));
         Ok(Some(Box::new(Self { filter, delta: false })))

@@ -9,7 +9,7 @@ use slab::Slab;
 
 use super::outgoing::Outgoing;
 use super::subscriptions;
-use crate::gateway::backlog::Mark;
+use crate::gateway::backlog::FrameMark;
 use crate::gateway::session::{Sieve, Wishes};
 use crate::gateway::wire::Wire;
 use crate::memory::{Memory, Meter, Part};
@@ -22,9 +22,9 @@ pub(super) type Choice = NonZeroU32;
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Choosy {
-    subscribers: Slab<Subscriber>,
+    subscribers: Slab<ChoosySubscriber>,
     /// The last publication of each channel that has subscribers who keep it.
-    kept: HashMap<Channel, Kept>,
+    kept: HashMap<Channel, KeptPublication>,
     /// Counts the publications that were kept, over all channels.
     number: u64,
     memory: Memory,
@@ -33,20 +33,20 @@ pub(super) struct Choosy {
 }
 
 #[derive(Debug)]
-struct Subscriber {
+struct ChoosySubscriber {
     filter: Option<Arc<Sieve>>,
     /// The number of the publication that the client keeps; 0 = none.
     keeps: u64,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct KeptPublication {
     message: Option<Arc<Message>>,
     number: u64,
     subscribers: usize,
 }
 
-impl Kept {
+impl KeptPublication {
     fn bytes(&self) -> usize {
         self.message.as_ref().map_or(0, |message| message.bytes())
     }
@@ -67,15 +67,19 @@ impl Choosy {
         if wishes.delta {
             self.kept.entry(channel.clone()).or_default().subscribers += 1;
         }
-        let place = self.subscribers.insert(Subscriber { filter: wishes.filter, keeps: 0 });
+        let place = self.subscribers.insert(ChoosySubscriber { filter: wishes.filter, keeps: 0 });
         let number = u32::try_from(place + 1).ok().and_then(Choice::new);
         number.expect("a shard has fewer subscriptions than 2^32")
     }
 
     /// Forgets a subscriber of the channel, if it was a choosy one.
-    pub(super) fn forget(&mut self, channel: &Channel, before: Option<subscriptions::Subscriber>) {
+    pub(super) fn forget(
+        &mut self,
+        channel: &Channel,
+        before: Option<subscriptions::HubSubscriber>,
+    ) {
         let Some(choice) = before.and_then(|subscriber| subscriber.choice) else { return };
-        let Subscriber { filter, .. } = self.subscribers.remove(place(choice));
+        let ChoosySubscriber { filter, .. } = self.subscribers.remove(place(choice));
         if filter.is_none()
             && let Some(kept) = self.kept.get_mut(channel)
         {
@@ -93,9 +97,9 @@ impl Choosy {
         &mut self,
         choice: Choice,
         channel: &Channel,
-        (push, mark): (&'p Outgoing<'_>, Mark),
+        (push, mark): (&'p Outgoing<'_>, FrameMark),
         wire: Wire,
-    ) -> Option<(&'p Bytes, Mark)> {
+    ) -> Option<(&'p Bytes, FrameMark)> {
         let Some(message) = push.message() else { return Some((push.on(wire), mark)) };
         let subscriber = &mut self.subscribers[place(choice)];
         if let Some(filter) = &subscriber.filter {
@@ -106,7 +110,7 @@ impl Choosy {
         subscriber.keeps = self.number + 1;
         // The next one may tell only what has changed since this one, so this one can't be left out, even if
         // the channel has come to allow that since the client subscribed.
-        Some((push.on_top_of(last.and_then(|kept| kept.message.as_ref()), wire), Mark::KEPT))
+        Some((push.on_top_of(last.and_then(|kept| kept.message.as_ref()), wire), FrameMark::KEPT))
     }
 
     /// Notes that a publication has been handed to all subscribers.

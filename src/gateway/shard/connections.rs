@@ -1,9 +1,9 @@
 //! All connections of a shard, each in a place that a later one may have again.
 use slab::Slab;
 
-use super::subscriptions::Subscriber;
+use super::subscriptions::HubSubscriber;
 use crate::gateway::attendance::{ATTENDEES_MAX, Attendee};
-use crate::gateway::connection::{Connection, Key};
+use crate::gateway::connection::{Connection, ConnectionKey};
 use crate::gateway::dialect::Reception;
 use crate::gateway::laggards::{self, Looked};
 use crate::gateway::session::Kind;
@@ -22,7 +22,10 @@ impl<S> Connections<S> {
     }
 
     /// Adds a connection, which is made for its key.
-    pub(super) fn insert(&mut self, make: impl FnOnce(Key) -> Connection<S>) -> &mut Connection<S> {
+    pub(super) fn insert(
+        &mut self,
+        make: impl FnOnce(ConnectionKey) -> Connection<S>,
+    ) -> &mut Connection<S> {
         if self.places.len() == self.places.capacity() {
             // Grows by an eighth. If it doubled, half of the room for thousands of connections could stay
             // empty.
@@ -30,41 +33,41 @@ impl<S> Connections<S> {
         }
         self.generation = self.generation.wrapping_add(1);
         let place = self.places.vacant_entry();
-        let key = Key { index: place.key(), generation: self.generation };
+        let key = ConnectionKey { index: place.key(), generation: self.generation };
         place.insert(make(key))
     }
 
-    pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Connection<S>> {
+    pub(super) fn get_mut(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
         self.places.get_mut(key.index).filter(|connection| connection.key == key)
     }
 
     /// A connection that isn't closing.
-    pub(super) fn open(&mut self, key: Key) -> Option<&mut Connection<S>> {
+    pub(super) fn open(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
         self.get_mut(key).filter(|connection| !connection.closing)
     }
 
-    pub(super) fn remove(&mut self, key: Key) -> Option<Connection<S>> {
+    pub(super) fn remove(&mut self, key: ConnectionKey) -> Option<Connection<S>> {
         self.get_mut(key)?;
         self.places.try_remove(key.index)
     }
 
     /// The keys of the connections for which `wanted` is true.
-    pub(super) fn keys(&self, wanted: impl Fn(&Connection<S>) -> bool) -> Vec<Key> {
+    pub(super) fn keys(&self, wanted: impl Fn(&Connection<S>) -> bool) -> Vec<ConnectionKey> {
         self.places.iter().filter(|(_, it)| wanted(it)).map(|(_, it)| it.key).collect()
     }
 
     /// The keys of those subscribers whose subscriptions are of a wanted kind.
     pub(super) fn keys_of(
         &self,
-        subscribers: &[(usize, Subscriber)],
+        subscribers: &[(usize, HubSubscriber)],
         wanted: impl Fn(Kind) -> bool,
-    ) -> Vec<Key> {
+    ) -> Vec<ConnectionKey> {
         let wanted = subscribers.iter().filter(|(_, subscriber)| wanted(subscriber.kind));
         wanted.filter_map(|(place, _)| Some(self.places.get(*place)?.key)).collect()
     }
 
     /// Bytes of answers that wait for a client.
-    pub(super) fn answer_bytes(&mut self, key: Key) -> usize {
+    pub(super) fn answer_bytes(&mut self, key: ConnectionKey) -> usize {
         self.get_mut(key).map_or(0, |connection| connection.backlog.answer_bytes())
     }
 
@@ -91,7 +94,7 @@ impl<S> Connections<S> {
     pub(super) fn attendees(
         &self,
         channel: &Channel,
-        subscribers: &[(usize, Subscriber)],
+        subscribers: &[(usize, HubSubscriber)],
     ) -> Vec<Attendee> {
         let listed = subscribers.iter().take(ATTENDEES_MAX).filter_map(|(place, _)| {
             let session = &self.places.get(*place)?.session;

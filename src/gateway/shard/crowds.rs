@@ -2,7 +2,7 @@
 //! the channel, so that a channel waits for others of about its size and not for a far larger one.
 use std::collections::VecDeque;
 
-use crate::gateway::connection::Key;
+use crate::gateway::connection::ConnectionKey;
 
 /// Subscribers that the shard writes to before others have their turn: some 0.2 ms. A channel with more
 /// subscribers on a shard is large.
@@ -14,7 +14,7 @@ pub(super) const SIZES: usize = u16::BITS as usize;
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Crowds {
-    by_size: [VecDeque<Key>; SIZES],
+    by_size: [VecDeque<ConnectionKey>; SIZES],
     /// How many connections were ever listed under each size.
     listed: [u64; SIZES],
     /// The sizes for which connections wait, a bit each.
@@ -35,7 +35,7 @@ pub(super) fn size(subscribers: usize) -> Option<usize> {
 
 impl Crowds {
     /// Lists a connection under a size, unless its bits say that it is there.
-    pub(super) fn push(&mut self, size: usize, key: Key, listed: &mut u16) {
+    pub(super) fn push(&mut self, size: usize, key: ConnectionKey, listed: &mut u16) {
         if *listed & (1 << size) == 0 {
             *listed |= 1 << size;
             self.waiting |= 1 << size;
@@ -45,7 +45,7 @@ impl Crowds {
     }
 
     /// The next connection to write to, and the size under which it was listed.
-    pub(super) fn pop(&mut self) -> Option<(Key, usize)> {
+    pub(super) fn pop(&mut self) -> Option<(ConnectionKey, usize)> {
         if self.left == 0 || self.waiting & (1 << self.turn) == 0 {
             self.next_turn();
         }
@@ -96,7 +96,7 @@ mod tests {
     fn push(crowds: &mut Crowds, subscribers: usize, first: usize, listed: &mut [u16]) {
         let size = size(subscribers).expect("a large one");
         for (n, listed) in listed.iter_mut().enumerate() {
-            crowds.push(size, Key { index: first + n, generation: 0 }, listed);
+            crowds.push(size, ConnectionKey { index: first + n, generation: 0 }, listed);
         }
     }
 

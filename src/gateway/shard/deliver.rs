@@ -1,6 +1,6 @@
 //! Fan-out: hands a delivery to all local subscribers of its channel.
 use crate::delivery::event::{Ask, DeliveryBody};
-use crate::gateway::backlog::Mark;
+use crate::gateway::backlog::FrameMark;
 use crate::mailbox::Handed;
 use crate::mutant::{Rule, without};
 use crate::protocol::channel::{Channel, ChannelOptions};
@@ -12,10 +12,10 @@ use crate::protocol::peer::{Act, Selection};
 use crate::traces::SpanKind;
 
 use super::outgoing::Outgoing;
-use super::subscriptions::{Subscriber, Subscriptions};
+use super::subscriptions::{HubSubscriber, ShardSubscriptions};
 use super::underway::Sent;
 use super::{Shard, crowds};
-use crate::gateway::connection::{Connection, Written};
+use crate::gateway::connection::{Connection, WriteOutcome};
 use crate::gateway::session::Kind;
 use crate::gateway::socket::Socket;
 use crate::gateway::wire::Wire;
@@ -34,7 +34,7 @@ impl<S: Socket> Shard<S> {
                     let tells = *tells_epoch && !without(Rule::EpochIsTold);
                     let with_epoch = tells.then(|| publication(channel, message, *position, true));
                     self.fan_out(channel, *position, |it| match &with_epoch {
-                        Some(push) if it.kind == Kind::EpochAware => Some((push, Mark::KEPT)),
+                        Some(push) if it.kind == Kind::EpochAware => Some((push, FrameMark::KEPT)),
                         _ => Some((&plain, mark)),
                     })
                 };
@@ -49,7 +49,7 @@ impl<S: Socket> Shard<S> {
             DeliveryBody::Reached(position) => {
                 let push = reached(channel, Some(*position));
                 self.fan_out(channel, Some(*position), |it| {
-                    (it.kind == Kind::ServerSide).then_some((&push, Mark::KEPT))
+                    (it.kind == Kind::ServerSide).then_some((&push, FrameMark::KEPT))
                 });
                 self.lapse(channel, |kind| kind == Kind::Resubscribing);
             }
@@ -63,7 +63,7 @@ impl<S: Socket> Shard<S> {
                 let is_join = matches!(delivery.body, DeliveryBody::Join(_));
                 let is_user = self.members.hear(channel, info, is_join);
                 self.fan_out(channel, None, |it| {
-                    (is_user || it.wire != Wire::Foreign).then_some((&push, Mark::KEPT))
+                    (is_user || it.wire != Wire::Foreign).then_some((&push, FrameMark::KEPT))
                 });
             }
             // Subscriptions of the user's connections begin and end, so that they match the user's record.
@@ -116,13 +116,13 @@ impl<S: Socket> Shard<S> {
             .map(|position| Position { offset: position.offset.saturating_sub(1), ..position });
         let subscribe = reached(channel, before);
         self.fan_out(channel, None, |it| {
-            (it.kind == Kind::ServerSide).then_some((&subscribe, Mark::KEPT))
+            (it.kind == Kind::ServerSide).then_some((&subscribe, FrameMark::KEPT))
         });
         let mark = self.subscriptions.mark(channel, &self.rules);
         let subscribers = self.fan_out(channel, position, |it| match it.kind {
             Kind::Plain | Kind::ServerSide => Some((&plain, mark)),
             // Without the epoch, the client would count the next publications to the old one.
-            Kind::EpochAware => Some((&with_epoch, Mark::KEPT)),
+            Kind::EpochAware => Some((&with_epoch, FrameMark::KEPT)),
             Kind::Resubscribing => None,
         });
         self.lapse(channel, |kind| kind == Kind::Resubscribing);
@@ -170,17 +170,17 @@ impl<S: Socket> Shard<S> {
         &mut self,
         channel: &Channel,
         position: Option<Position>,
-        push: impl Fn(&Subscriber) -> Option<(&'p Outgoing<'p>, Mark)>,
+        push: impl Fn(&HubSubscriber) -> Option<(&'p Outgoing<'p>, FrameMark)>,
     ) -> usize {
         let (mut delivered, mut replaced) = (0, 0);
         let mut full = Vec::new();
-        let Subscriptions { hub, choosy, .. } = &mut self.subscriptions;
+        let ShardSubscriptions { hub, choosy, .. } = &mut self.subscriptions;
         let subscribers = hub.subscribers(channel);
         let (count, size) = (subscribers.len(), crowds::size(subscribers.len()));
         for (index, subscriber) in subscribers {
             let Some((push, mark)) = push(subscriber) else { continue };
             let Some(connection) = self.connections.places.get_mut(*index) else { continue };
-            let Subscriber { wire, choice, .. } = *subscriber;
+            let HubSubscriber { wire, choice, .. } = *subscriber;
             let (frame, mark) = match choice {
                 None if wire == Wire::Foreign => match push.translated(&connection.session) {
                     Some(frame) => (frame, mark),
@@ -215,7 +215,7 @@ impl<S: Socket> Shard<S> {
         }
         for (key, frame, mark) in full {
             // One batch can bring more than may wait for a client, even for one that reads fast.
-            while self.write(key) == Written::Part {}
+            while self.write(key) == WriteOutcome::Part {}
             self.push(key, frame, mark);
             if let Some(connection) = self.connections.open(key) {
                 reach(connection, channel, position);

@@ -1,5 +1,5 @@
 //! Calls backends on behalf of sessions, and brings their answers back. The shard never waits for one.
-use crate::gateway::connection::Key;
+use crate::gateway::connection::ConnectionKey;
 use crate::gateway::session::{Inquiry, Matter};
 use crate::gateway::socket::Socket;
 use crate::hooks::HookAnswer;
@@ -9,7 +9,7 @@ use super::Shard;
 
 impl<S: Socket> Shard<S> {
     /// Sends a call. A task of this shard waits for the answer.
-    pub(super) fn inquire(&mut self, key: Key, inquiry: Inquiry) {
+    pub(super) fn inquire(&mut self, key: ConnectionKey, inquiry: Inquiry) {
         let Inquiry { backend, call, about } = inquiry;
         let command = match &about {
             Matter::Command(number) => Some(*number),
@@ -27,7 +27,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    fn hear(&mut self, key: Key, about: Matter, answer: HookAnswer) {
+    fn hear(&mut self, key: ConnectionKey, about: Matter, answer: HookAnswer) {
         match about {
             Matter::Command(number) => self.carry_out_waiting(key, number, answer),
             about => self.session(key, |session, scene, effects| {
@@ -38,7 +38,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Carries out a command that has its answer, and those behind it if nothing else waits.
-    fn carry_out_waiting(&mut self, key: Key, number: u32, answer: HookAnswer) {
+    fn carry_out_waiting(&mut self, key: ConnectionKey, number: u32, answer: HookAnswer) {
         let Some(connection) = self.connections.open(key) else { return };
         let Some(command) = connection.session.inquiries.take_answer(number, answer) else {
             return;

@@ -2,7 +2,7 @@
 //! each comes back as a subscribe command with recovery.
 use std::collections::VecDeque;
 
-use crate::gateway::connection::Key;
+use crate::gateway::connection::ConnectionKey;
 use crate::gateway::wheel::TICKS_PER_SECOND;
 use crate::protocol::channel::Channel;
 
@@ -14,7 +14,7 @@ const LAPSED_TICKS: usize = TICKS_PER_SECOND as usize;
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Lapses {
-    pub(super) waiting: VecDeque<(Key, Channel)>,
+    pub(super) waiting: VecDeque<(ConnectionKey, Channel)>,
     /// How many may still end in this tick.
     budget: usize,
     /// The greatest length of `waiting` since it was last empty.
@@ -26,13 +26,13 @@ impl Lapses {
         Self { waiting: VecDeque::new(), budget: RESUBSCRIBES_A_TICK, most: 0 }
     }
 
-    pub(super) fn push(&mut self, key: Key, channel: Channel) {
+    pub(super) fn push(&mut self, key: ConnectionKey, channel: Channel) {
         self.waiting.push_back((key, channel));
         self.most = self.most.max(self.waiting.len());
     }
 
     /// The next subscription that may end in this tick.
-    pub(super) fn next(&mut self) -> Option<(Key, Channel)> {
+    pub(super) fn next(&mut self) -> Option<(ConnectionKey, Channel)> {
         self.budget.checked_sub(1)?;
         let next = self.waiting.pop_front()?;
         self.budget -= 1;

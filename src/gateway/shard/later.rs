@@ -3,7 +3,7 @@
 //! commands a second allows more. Nothing is refused.
 use super::Shard;
 use super::read::read_from;
-use crate::gateway::connection::Key;
+use crate::gateway::connection::ConnectionKey;
 use crate::gateway::refusals::Cause;
 use crate::gateway::socket::Socket;
 use crate::protocol::client::Commands;
@@ -11,14 +11,19 @@ use crate::protocol::codes::Disconnect;
 
 impl<S: Socket> Shard<S> {
     /// Carries out the commands of a frame, or lets them wait behind earlier ones.
-    pub(super) fn handle_message(&mut self, key: Key, frame: &[u8], stream: Commands<'_>) {
+    pub(super) fn handle_message(
+        &mut self,
+        key: ConnectionKey,
+        frame: &[u8],
+        stream: Commands<'_>,
+    ) {
         let waits = self.connections.get_mut(key).is_some_and(|it| !it.later.is_empty());
         let done = if waits { 0 } else { self.handle_frame(key, frame, stream) };
         self.keep(key, &frame[done..], false);
     }
 
     /// The same for commands that didn't come in a frame of their own. Returns whether they can be read.
-    pub(super) fn handle_commands(&mut self, key: Key, commands: &[u8]) -> bool {
+    pub(super) fn handle_commands(&mut self, key: ConnectionKey, commands: &[u8]) -> bool {
         let Some(connection) = self.connections.open(key) else { return false };
         let Some(stream) = connection.commands(commands) else { return false };
         match connection.owes_reading() {
@@ -30,7 +35,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// The same for commands that came before those that wait.
-    pub(super) fn handle_first(&mut self, key: Key, commands: &[u8]) {
+    pub(super) fn handle_first(&mut self, key: ConnectionKey, commands: &[u8]) {
         let connection = self.connections.open(key);
         if let Some(stream) = connection.and_then(|connection| connection.commands(commands)) {
             let done = self.handle_frame(key, commands, stream);
@@ -39,7 +44,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Lets commands wait. `first`: they came before those that wait already.
-    fn keep(&mut self, key: Key, commands: &[u8], first: bool) {
+    fn keep(&mut self, key: ConnectionKey, commands: &[u8], first: bool) {
         if commands.is_empty() {
             return;
         }
@@ -58,7 +63,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Carries out commands that waited, as many as may be now, and reads on if none are left.
-    pub(super) fn go_on(&mut self, key: Key) {
+    pub(super) fn go_on(&mut self, key: ConnectionKey) {
         let now = self.wheel.now();
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.later.is_empty() && connection.reader.is_some() {

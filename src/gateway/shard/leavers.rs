@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::connections::Connections;
 use crate::delivery::operations::OPERATION_MS;
 use crate::delivery::router::QUESTION_MS;
-use crate::gateway::connection::{Key, Leaving};
+use crate::gateway::connection::{ConnectionKey, LeavingTicks};
 use crate::gateway::moves::Moves;
 use crate::gateway::wheel::{TICK, TICKS_PER_SECOND, ticks};
 
@@ -46,7 +46,11 @@ impl Leavers {
     }
 
     /// The connections that leave in this tick because the node drains.
-    pub(super) fn drained<S>(&self, connections: &mut Connections<S>, now: u64) -> Vec<Key> {
+    pub(super) fn drained<S>(
+        &self,
+        connections: &mut Connections<S>,
+        now: u64,
+    ) -> Vec<ConnectionKey> {
         let Some(mut turns) = self.drain else { return Vec::new() };
         let open = connections.places.iter_mut().filter(|(_, connection)| !connection.closing);
         let leaves = open.filter_map(|(_, connection)| {
@@ -55,7 +59,7 @@ impl Leavers {
                 None => {
                     turns -= 1;
                     let (deaf, end) = (now + LEAVE_BUSY_TICKS, now + LEAVE_WAIT_TICKS);
-                    **connection.leaving.insert(Box::new(Leaving { deaf, end }))
+                    **connection.leaving.insert(Box::new(LeavingTicks { deaf, end }))
                 }
                 Some(leaving) => **leaving,
             };
@@ -65,7 +69,11 @@ impl Leavers {
     }
 
     /// The connections that move to other nodes in this tick: some once a second, if the node wants that.
-    pub(super) fn moved<S>(&mut self, connections: &Connections<S>, now: u64) -> Vec<Key> {
+    pub(super) fn moved<S>(
+        &mut self,
+        connections: &Connections<S>,
+        now: u64,
+    ) -> Vec<ConnectionKey> {
         if !now.is_multiple_of(TICKS_PER_SECOND) || self.drain.is_some() {
             return Vec::new();
         }

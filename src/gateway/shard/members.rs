@@ -5,9 +5,9 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::requests::Requests;
+use super::requests::CoreRequests;
 use crate::delivery::event::Reply;
-use crate::gateway::connection::Key;
+use crate::gateway::connection::ConnectionKey;
 use crate::gateway::rules::Rules;
 use crate::gateway::session::Joined;
 use crate::gateway::wheel::TICKS_PER_SECOND;
@@ -32,7 +32,7 @@ const WHOLE_TICKS: u64 = 60 * TICKS_PER_SECOND;
 /// A client whose subscription has begun, and that waits for the list.
 #[derive(Debug)]
 pub(super) struct Newcomer {
-    pub(super) key: Key,
+    pub(super) key: ConnectionKey,
     pub(super) joined: Joined,
     /// Its messages that come behind the list. Empty unless it wants the last event.
     pub(super) behind: Vec<u8>,
@@ -184,7 +184,7 @@ impl MemberLists {
     }
 
     /// Asks the owners for the whole lists that are wanted.
-    pub(super) fn ask(&mut self, requests: &mut Requests, rules: &Rules) {
+    pub(super) fn ask(&mut self, requests: &mut CoreRequests, rules: &Rules) {
         for channel in self.wanted.drain(..) {
             let list = self.channels.get_mut(&channel).map(|watched| &mut watched.list);
             let Some(list) = list.filter(|list| list.question.is_none()) else { continue };
@@ -194,7 +194,7 @@ impl MemberLists {
     }
 
     /// Compares lists with what the owners of their channels know. Called once a second.
-    pub(super) fn check(&mut self, now: u64, requests: &mut Requests, rules: &Rules) {
+    pub(super) fn check(&mut self, now: u64, requests: &mut CoreRequests, rules: &Rules) {
         for (channel, watched) in &mut self.channels {
             if !watched.list.is_known {
                 self.wanted.push(channel.clone());

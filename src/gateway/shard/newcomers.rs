@@ -3,9 +3,9 @@ use super::Shard;
 use super::deliver::publication;
 use super::members::{MemberChange, Newcomer, Newcomers, RenewedList};
 use super::outgoing::Outgoing;
-use super::subscriptions::Subscriber;
+use super::subscriptions::HubSubscriber;
 use crate::delivery::event::Reply;
-use crate::gateway::backlog::Mark;
+use crate::gateway::backlog::FrameMark;
 use crate::gateway::socket::Socket;
 use crate::gateway::wire::Wire;
 use crate::gateway::ws;
@@ -39,8 +39,8 @@ impl<S: Socket> Shard<S> {
                 false => Push::Leave { channel: channel.as_str(), info },
             };
             let push = Outgoing::new(push, 0);
-            self.fan_out(channel, None, |it: &Subscriber| {
-                (it.wire == Wire::Foreign).then_some((&push, Mark::KEPT))
+            self.fan_out(channel, None, |it: &HubSubscriber| {
+                (it.wire == Wire::Foreign).then_some((&push, FrameMark::KEPT))
             });
         }
         let last = last.as_ref().map(|message| publication(channel, message, None, false));

@@ -13,7 +13,7 @@ use crate::gateway::laggards::Looked;
 use crate::gateway::limits::Allowance;
 use crate::gateway::loads::Load;
 use crate::gateway::moves::Moves;
-use crate::gateway::places::Place;
+use crate::gateway::places::ConnectionPlace;
 use crate::gateway::post::{Letter, Receipt};
 use crate::gateway::rules::Rules;
 use crate::gateway::stats::GatewayStats;
@@ -41,7 +41,7 @@ pub(in crate::gateway) struct Arrival {
     pub(in crate::gateway) query_user: Option<Box<str>>,
     /// Whether pings are frames of WebSocket instead of messages of the protocol.
     pub(in crate::gateway) frame_pings: bool,
-    pub(in crate::gateway) place: Place,
+    pub(in crate::gateway) place: ConnectionPlace,
     /// The client's limits, for its session.
     pub(in crate::gateway) allowance: Allowance,
     /// The headers of its request that backends get.
@@ -54,7 +54,11 @@ pub(in crate::gateway) struct Arrival {
 
 impl Arrival {
     /// A client whose request has brought nothing further.
-    pub(in crate::gateway) fn new(wire: Wire, place: Place, allowance: Allowance) -> Self {
+    pub(in crate::gateway) fn new(
+        wire: Wire,
+        place: ConnectionPlace,
+        allowance: Allowance,
+    ) -> Self {
         Self {
             wire,
             commands: Bytes::new(),
@@ -70,7 +74,7 @@ impl Arrival {
 }
 
 /// An order of the gateway to a shard.
-pub(in crate::gateway) enum Order<T> {
+pub(in crate::gateway) enum ShardOrder<T> {
     Accept(Accepted<T>),
     /// Hand these commands to their connection.
     Take(Letter, Receipt),
@@ -95,7 +99,7 @@ pub(in crate::gateway) struct ShardSeed<T> {
     pub(in crate::gateway) stats: Arc<GatewayStats>,
     pub(in crate::gateway) core: CoreSender,
     pub(in crate::gateway) mailbox: ShardReceiver,
-    pub(in crate::gateway) orders: mpsc::Receiver<Order<T>>,
+    pub(in crate::gateway) orders: mpsc::Receiver<ShardOrder<T>>,
     pub(in crate::gateway) load: Arc<Load>,
     pub(in crate::gateway) moves: Arc<Moves>,
 }

@@ -31,7 +31,7 @@ pub(super) struct Outgoing<'a> {
     bytes: usize,
     shared: Option<&'a Frames>,
     plain: Forms,
-    kept: OnceCell<Box<Kept>>,
+    kept: OnceCell<Box<DeltaForms>>,
     translated: OnceCell<Translated>,
 }
 
@@ -46,7 +46,7 @@ struct Translated {
 
 /// The same push for clients that keep the payload until the next one comes.
 #[derive(Debug, Default)]
-struct Kept {
+struct DeltaForms {
     whole: Forms,
     /// The changes since the last one; empty if they are no shorter than the payload.
     changes: OnceCell<Bytes>,

@@ -5,7 +5,7 @@ use rand::random;
 
 use super::Shard;
 use crate::delivery::event::ShardId;
-use crate::gateway::connection::Key;
+use crate::gateway::connection::ConnectionKey;
 use crate::gateway::feeds::BODY_BYTES_MAX;
 use crate::gateway::post::{Address, Letter, Receipt};
 use crate::gateway::refusals::Cause;
@@ -19,7 +19,7 @@ pub(super) struct Addressees {
     shard: ShardId,
     here: Incarnation,
     /// Each with its secret.
-    pub(super) keys: HashMap<ClientId, (Key, ClientId)>,
+    pub(super) keys: HashMap<ClientId, (ConnectionKey, ClientId)>,
 }
 
 impl Addressees {
@@ -28,7 +28,7 @@ impl Addressees {
     }
 
     /// Gives a connection an address for post. `name` is that of this node.
-    pub(super) fn add(&mut self, key: Key, client: ClientId, name: &NodeName) -> Address {
+    pub(super) fn add(&mut self, key: ConnectionKey, client: ClientId, name: &NodeName) -> Address {
         // The last bits name the shard, so that the gateway needn't ask all of them.
         let session = ClientId(random::<u128>() << 16 | u128::from(self.shard.0));
         self.keys.insert(client, (key, session));
@@ -36,7 +36,7 @@ impl Addressees {
     }
 
     /// The connection to which a letter goes.
-    fn of(&self, letter: &Letter) -> Option<Key> {
+    fn of(&self, letter: &Letter) -> Option<ConnectionKey> {
         let (key, session) = self.keys.get(&letter.client)?;
         (*session == letter.session).then_some(*key)
     }

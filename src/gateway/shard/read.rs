@@ -5,8 +5,8 @@ use crate::protocol::client::{Commands, binary_commands, commands};
 use crate::protocol::codes::Disconnect;
 use crate::tasks;
 
-use super::{Accepted, Shard, Shared, Transport, WeakShard};
-use crate::gateway::connection::{Connection, Key};
+use super::{Accepted, Shard, SharedShard, Transport, WeakShard};
+use crate::gateway::connection::{Connection, ConnectionKey};
 use crate::gateway::refusals::Cause;
 use crate::gateway::session::Effects;
 use crate::gateway::socket::Socket;
@@ -19,7 +19,7 @@ const READS_A_TURN: usize = 4;
 
 /// How a turn of reading ended.
 #[derive(PartialEq, Eq)]
-enum Turn {
+enum ReadTurn {
     AllRead,
     /// There may be more.
     Over,
@@ -67,13 +67,13 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Reads what is there, as much as one turn allows. `broken`: the socket can't be read any more.
-    fn read(&mut self, key: Key, broken: bool) -> Turn {
+    fn read(&mut self, key: ConnectionKey, broken: bool) -> ReadTurn {
         if broken {
             self.remove(key);
         }
         let mut buffer = std::mem::take(&mut self.read_buffer);
         let now = self.wheel.now();
-        let mut turn = Turn::Over;
+        let mut turn = ReadTurn::Over;
         for _ in 0..READS_A_TURN {
             let Some(connection) = self.connections.get_mut(key) else { break };
             if connection.must_pause(now, &self.rules.bounds) {
@@ -82,14 +82,14 @@ impl<S: Socket> Shard<S> {
                     true => self.stats.held_back.add(1),
                     false => connection.look_again(&mut self.wheel, &self.rules),
                 }
-                turn = Turn::Last;
+                turn = ReadTurn::Last;
                 break;
             }
             match connection.socket.try_read(&mut buffer) {
                 Ok(0) => self.remove(key),
                 Ok(read) => self.handle_bytes(key, &mut buffer[..read]),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    turn = Turn::AllRead;
+                    turn = ReadTurn::AllRead;
                     break;
                 }
                 Err(_) => self.remove(key),
@@ -97,10 +97,10 @@ impl<S: Socket> Shard<S> {
         }
         self.read_buffer = buffer;
         self.write_batch();
-        if self.connections.get_mut(key).is_some() { turn } else { Turn::Last }
+        if self.connections.get_mut(key).is_some() { turn } else { ReadTurn::Last }
     }
 
-    fn handle_bytes(&mut self, key: Key, bytes: &mut [u8]) {
+    fn handle_bytes(&mut self, key: ConnectionKey, bytes: &mut [u8]) {
         self.stats.bytes_in.add(bytes.len() as u64);
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.deaf {
@@ -130,7 +130,7 @@ impl<S: Socket> Shard<S> {
         self.count_unfinished(key, had, whole);
     }
 
-    fn handle_incoming(&mut self, key: Key, incoming: Incoming<'_>) -> Flow {
+    fn handle_incoming(&mut self, key: ConnectionKey, incoming: Incoming<'_>) -> Flow {
         if let Incoming::Close(code) = incoming {
             self.handle_close(key, code);
             return Flow::Stop;
@@ -174,7 +174,7 @@ impl<S: Socket> Shard<S> {
 
     /// Takes a message of a client that otherwise only receives. The first is its request to connect, unless
     /// that came with the handshake. Others mean nothing.
-    fn handle_greeting(&mut self, key: Key, text: &str) {
+    fn handle_greeting(&mut self, key: ConnectionKey, text: &str) {
         let Some(connection) = self.connections.open(key) else { return };
         let session = &connection.session;
         if session.is_connecting() || session.is_connected() || session.inquiries.has_pending() {
@@ -187,7 +187,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Counts a frame without commands as one command.
-    fn count(&mut self, key: Key) {
+    fn count(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.open(key) else { return };
         if let Err(over) = connection.count_command(self.wheel.now(), &self.rules.bounds) {
             self.close(key, Disconnect::TooManyRequests, &over.to_string());
@@ -196,7 +196,12 @@ impl<S: Socket> Shard<S> {
 
     /// Carries out the commands of a frame, as many as may be now. Their replies leave in one frame. Returns the length
     /// of those that needn't be kept.
-    pub(super) fn handle_frame(&mut self, key: Key, frame: &[u8], stream: Commands<'_>) -> usize {
+    pub(super) fn handle_frame(
+        &mut self,
+        key: ConnectionKey,
+        frame: &[u8],
+        stream: Commands<'_>,
+    ) -> usize {
         let rules = self.rules.clone();
         let scene = rules.scene();
         let Some(connection) = self.connections.open(key) else { return frame.len() };
@@ -219,16 +224,16 @@ pub(super) fn read_from<S: Socket>(shard: &WeakShard<S>, connection: &mut Connec
 }
 
 /// Reads from a client until it is gone or must read its answers first.
-async fn read_loop<S: Socket>(shard: Shared<S>, socket: Rc<S>, key: Key) {
+async fn read_loop<S: Socket>(shard: SharedShard<S>, socket: Rc<S>, key: ConnectionKey) {
     loop {
         let broken = socket.readable().await.is_err();
         linger::arrived(1);
         let turn = shard.borrow_mut().read(key, broken);
         match turn {
-            Turn::AllRead => {}
+            ReadTurn::AllRead => {}
             // Waiting for the socket would end at once, and give the others no turn.
-            Turn::Over => tokio::task::yield_now().await,
-            Turn::Last => return,
+            ReadTurn::Over => tokio::task::yield_now().await,
+            ReadTurn::Last => return,
         }
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::delivery::event::{Ask, Event, Reply, Request, RequestId, ShardId};
 use crate::durations::Durations;
-use crate::gateway::connection::{Connection, Key};
-use crate::gateway::reads::Reads;
+use crate::gateway::connection::{Connection, ConnectionKey};
+use crate::gateway::reads::LongReads;
 use crate::gateway::refusals::Cause;
 use crate::gateway::rules::Rules;
 use crate::gateway::session::{Asked, Effects, Expects, Scene};
@@ -17,12 +17,12 @@ use crate::protocol::peer::Query;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(super) struct CoreRequests {
     pub(super) shard: ShardId,
     core: CoreSender,
     stats: Arc<GatewayStats>,
     /// The requests that have no answer yet, by their numbers.
-    pub(super) expected: HashMap<u64, (Key, Expects)>,
+    pub(super) expected: HashMap<u64, (ConnectionKey, Expects)>,
     number: u64,
     /// Requests that the cores must get, and had no room for. While any wait, the shard asks nothing new, so
     /// there are no more than subscriptions.
@@ -31,7 +31,7 @@ pub(super) struct Requests {
     pub(super) published: Durations,
 }
 
-impl Requests {
+impl CoreRequests {
     pub(super) fn new(shard: ShardId, core: CoreSender, stats: Arc<GatewayStats>) -> Self {
         Self {
             shard,
@@ -68,7 +68,7 @@ impl Requests {
         scene: Scene<'_>,
         effects: &mut Effects,
     ) {
-        if !asked.expects.as_ref().is_some_and(Reads::concern) {
+        if !asked.expects.as_ref().is_some_and(LongReads::concern) {
             return self.ask_now(connection, asked, scene, effects);
         }
         if connection.backlog.answer_bytes() == 0 || scene.rules.memory.has_room(0) {
@@ -137,7 +137,7 @@ impl Requests {
             self.expected.insert(number, (connection.key, expects));
             return;
         }
-        if let Some(reads) = connection.reads.as_mut().filter(|_| Reads::concern(&expects)) {
+        if let Some(reads) = connection.reads.as_mut().filter(|_| LongReads::concern(&expects)) {
             reads.answered(0);
         }
         let busy = Reply::Failed(ErrorCode::TooManyRequests);

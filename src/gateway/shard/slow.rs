@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{Shard, timers};
-use crate::gateway::backlog::{BACKLOG_BYTES_MAX, Mark};
-use crate::gateway::connection::Key;
+use crate::gateway::backlog::{BACKLOG_BYTES_MAX, FrameMark};
+use crate::gateway::connection::ConnectionKey;
 use crate::gateway::refusals::Cause;
 use crate::gateway::session::Effects;
 use crate::gateway::socket::Socket;
@@ -18,7 +18,7 @@ pub(super) const TOO_MUCH_WAITS: &str = "more waits for this client than is allo
 impl<S: Socket> Shard<S> {
     /// Adds a frame that the client didn't ask for. If there is no room, it replaces older publications whose
     /// channels allow that.
-    pub(super) fn push(&mut self, key: Key, frame: Bytes, mark: Mark) {
+    pub(super) fn push(&mut self, key: ConnectionKey, frame: Bytes, mark: FrameMark) {
         let Some(connection) = self.connections.open(key) else { return };
         if connection.frames().try_push(frame.clone(), mark).is_ok() {
             return self.queue.push(connection);
@@ -33,7 +33,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Adds an answer or a ping. These have room of their own, however much is published.
-    pub(super) fn push_reply(&mut self, key: Key, frame: Bytes) {
+    pub(super) fn push_reply(&mut self, key: ConnectionKey, frame: Bytes) {
         let Some(connection) = self.connections.open(key) else { return };
         match connection.backlog.try_push_reply(frame) {
             Ok(()) => self.queue.push(connection),
@@ -42,7 +42,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Asks for the long answers for which the client has room now.
-    pub(super) fn read_on(&mut self, key: Key) {
+    pub(super) fn read_on(&mut self, key: ConnectionKey) {
         let waits = self.connections.open(key).filter(|connection| connection.waits_to_read());
         let Some(connection) = waits else { return };
         let rules = self.rules.clone();
@@ -54,7 +54,7 @@ impl<S: Socket> Shard<S> {
 
     /// Lets a client go on that may have read something: its waiting requests are sent, and its commands are
     /// read again.
-    pub(super) fn follow_reading(&mut self, key: Key) {
+    pub(super) fn follow_reading(&mut self, key: ConnectionKey) {
         if let Some(connection) = self.connections.get_mut(key) {
             self.unsent.count(&mut connection.backlog);
         }
@@ -98,7 +98,7 @@ impl<S: Socket> Shard<S> {
 
     /// Counts what a client has sent and not finished. `before`: the bytes of that until now. `whole`: a message has
     /// come to its end since.
-    pub(super) fn count_unfinished(&mut self, key: Key, before: usize, whole: bool) {
+    pub(super) fn count_unfinished(&mut self, key: ConnectionKey, before: usize, whole: bool) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let (bytes, known) = (connection.unfinished_bytes(), connection.session.is_known());
         if before.max(bytes) > SHORT_BYTES {

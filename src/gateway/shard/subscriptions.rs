@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::choosy::{Choice, Choosy};
 use crate::config::channels::{Channels, SlowReader};
-use crate::gateway::backlog::Mark;
+use crate::gateway::backlog::FrameMark;
 use crate::gateway::bookmark::PLACE_BYTES;
 use crate::gateway::hub::Hub;
 use crate::gateway::rules::Rules;
@@ -18,8 +18,8 @@ const SUBSCRIPTION_BYTES: usize = 512;
 
 /// See the module. Subscribers are named by the places of their connections.
 #[derive(Debug)]
-pub(super) struct Subscriptions {
-    pub(super) hub: Hub<Channel, usize, Subscriber>,
+pub(super) struct ShardSubscriptions {
+    pub(super) hub: Hub<Channel, usize, HubSubscriber>,
     pub(super) choosy: Choosy,
     /// The bytes of memory that they take.
     meter: Meter,
@@ -29,14 +29,14 @@ pub(super) struct Subscriptions {
 
 /// The facts that decide which frame of a delivery a subscriber gets.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Subscriber {
+pub(super) struct HubSubscriber {
     pub(super) kind: Kind,
     pub(super) wire: Wire,
     /// Set if the subscriber doesn't take each publication as it is.
     pub(super) choice: Option<Choice>,
 }
 
-impl Subscriptions {
+impl ShardSubscriptions {
     pub(super) fn new(rules: &Rules) -> Self {
         Self {
             hub: Hub::default(),
@@ -55,7 +55,7 @@ impl Subscriptions {
     pub(super) fn begin(&mut self, place: usize, wire: Wire, joined: Joined) {
         let Joined { channel, kind, wishes } = joined;
         let choice = wishes.map(|wishes| self.choosy.add(&channel, *wishes));
-        let subscriber = Subscriber { kind, wire, choice };
+        let subscriber = HubSubscriber { kind, wire, choice };
         let before = self.hub.subscribe(channel.clone(), place, subscriber);
         if before.is_none() {
             self.meter.add(weight(&channel, wire));
@@ -72,14 +72,14 @@ impl Subscriptions {
     }
 
     /// Whether and how a publication of this channel may be dropped while it waits for a client.
-    pub(super) fn mark(&self, channel: &Channel, rules: &Rules) -> Mark {
+    pub(super) fn mark(&self, channel: &Channel, rules: &Rules) -> FrameMark {
         if !self.drops {
-            return Mark::KEPT;
+            return FrameMark::KEPT;
         }
         match rules.channels.of(channel).map(|namespace| namespace.slow_reader) {
-            Some(SlowReader::DropOldest) => Mark::OLDEST,
-            Some(SlowReader::Latest) => Mark::latest(xxh3_64(channel.as_str().as_bytes())),
-            Some(SlowReader::Disconnect) | None => Mark::KEPT,
+            Some(SlowReader::DropOldest) => FrameMark::OLDEST,
+            Some(SlowReader::Latest) => FrameMark::latest(xxh3_64(channel.as_str().as_bytes())),
+            Some(SlowReader::Disconnect) | None => FrameMark::KEPT,
         }
     }
 }

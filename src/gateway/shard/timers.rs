@@ -4,7 +4,7 @@ use bytes::Bytes;
 use crate::protocol::codes::Disconnect;
 
 use super::Shard;
-use crate::gateway::connection::{Due, Key};
+use crate::gateway::connection::{ConnectionKey, Due};
 use crate::gateway::refusals::Cause;
 use crate::gateway::socket::Socket;
 use crate::gateway::wheel::{TICKS_PER_SECOND, ticks};
@@ -48,7 +48,7 @@ impl<S: Socket> Shard<S> {
         self.write_batch();
     }
 
-    fn handle_due(&mut self, key: Key, now: u64) {
+    fn handle_due(&mut self, key: ConnectionKey, now: u64) {
         let unix = self.rules.unix_ms() / 1000;
         let Some(connection) = self.connections.get_mut(key) else { return };
         let reached = |tick: u64| tick != 0 && tick <= now;
@@ -108,7 +108,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    fn ping(&mut self, key: Key, now: u64) {
+    fn ping(&mut self, key: ConnectionKey, now: u64) {
         let times = self.rules.times;
         let Some(connection) = self.connections.open(key) else { return };
         if std::mem::replace(&mut connection.stuck, connection.writer.is_some()) {
@@ -131,7 +131,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// After the connect reply, adds what waited for it and begins the pings, spread over time.
-    pub(super) fn handle_connected(&mut self, key: Key) {
+    pub(super) fn handle_connected(&mut self, key: ConnectionKey) {
         let (interval, now) = (ticks(self.rules.times.ping_interval), self.wheel.now());
         let first = now + rand::random_range(interval.div_ceil(2)..=interval);
         let Some(connection) = self.connections.open(key) else { return };

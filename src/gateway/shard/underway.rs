@@ -92,13 +92,14 @@ impl Sent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::connection::Key;
+    use crate::gateway::connection::ConnectionKey;
 
     #[test]
     fn a_publication_to_a_crowd_has_arrived_when_its_last_subscriber_was_written_to() {
         let (mut underway, mut crowds) = (Underway::default(), Crowds::default());
         let list = |crowds: &mut Crowds, subscribers: usize| {
-            (0..subscribers).for_each(|index| crowds.push(0, Key { index, generation: 0 }, &mut 0));
+            (0..subscribers)
+                .for_each(|index| crowds.push(0, ConnectionKey { index, generation: 0 }, &mut 0));
         };
         list(&mut crowds, 20);
         underway.note(Sent { taken_ms: 1_000, span: None }, Some(0), &crowds);

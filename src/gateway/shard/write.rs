@@ -5,8 +5,8 @@ use crate::gateway::backlog::{Backlog, WRITE_BYTES_MAX};
 use crate::protocol::codes::Disconnect;
 use crate::tasks;
 
-use super::{Shard, Shared, WeakShard, timers};
-use crate::gateway::connection::{Key, Written};
+use super::{Shard, SharedShard, WeakShard, timers};
+use crate::gateway::connection::{ConnectionKey, WriteOutcome};
 use crate::gateway::refusals::Cause;
 use crate::gateway::session::Effects;
 use crate::gateway::socket::Socket;
@@ -30,7 +30,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Writes to a connection for which the batch brought something.
-    fn write_one(&mut self, key: Key) {
+    fn write_one(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.listed.batch = false;
         let waits = connection.writer.is_some();
@@ -44,7 +44,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Lists a connection for which much waits, so that the shard writes to it when its turn comes.
-    fn write_later(&mut self, key: Key) {
+    fn write_later(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if self.queue.push_long(connection) {
             take_turns(&self.me, "long answers", Self::write_long);
@@ -87,10 +87,10 @@ impl<S: Socket> Shard<S> {
 
     /// Writes to a connection that has no `writer`. If the socket is full, a task goes on as soon as it
     /// isn't.
-    fn write_or_wait(&mut self, key: Key) {
+    fn write_or_wait(&mut self, key: ConnectionKey) {
         match self.write(key) {
-            Written::AllAtOnce => return,
-            Written::SocketFull => {
+            WriteOutcome::AllAtOnce => return,
+            WriteOutcome::SocketFull => {
                 let connection = self.connections.get_mut(key);
                 if let Some((connection, shard)) = connection.zip(self.me.upgrade()) {
                     let writer = write_loop(shard, connection.socket.clone(), key);
@@ -98,14 +98,14 @@ impl<S: Socket> Shard<S> {
                     connection.backlog.deliveries().for_each(|frame| self.unsent.hold(frame));
                 }
             }
-            Written::Part => self.write_later(key),
-            Written::All | Written::Gone => {}
+            WriteOutcome::Part => self.write_later(key),
+            WriteOutcome::All | WriteOutcome::Gone => {}
         }
         self.follow_reading(key);
     }
 
     /// Goes on with a connection whose socket was full. `broken`: it can't be written to any more.
-    fn write_rest(&mut self, key: Key, broken: bool) -> Written {
+    fn write_rest(&mut self, key: ConnectionKey, broken: bool) -> WriteOutcome {
         if broken {
             self.remove(key);
         }
@@ -121,20 +121,20 @@ impl<S: Socket> Shard<S> {
         written
     }
 
-    pub(super) fn write(&mut self, key: Key) -> Written {
-        let Some(connection) = self.connections.get_mut(key) else { return Written::Gone };
+    pub(super) fn write(&mut self, key: ConnectionKey) -> WriteOutcome {
+        let Some(connection) = self.connections.get_mut(key) else { return WriteOutcome::Gone };
         if connection.wire == Wire::OneWayEvents && connection.tell_place(self.wheel.now()) {
             connection.look_again(&mut self.wheel, &self.rules);
         }
         let end = connection.write(&self.stats.bytes_out);
-        if end == Written::Gone {
+        if end == WriteOutcome::Gone {
             self.remove(key);
         }
         end
     }
 
     /// Closes with a reason that is counted and logged under a cause.
-    pub(super) fn refuse(&mut self, key: Key, code: Disconnect, cause: Cause, why: &str) {
+    pub(super) fn refuse(&mut self, key: ConnectionKey, code: Disconnect, cause: Cause, why: &str) {
         if let Some(connection) = self.connections.open(key) {
             self.rules.refusals.note_of(&connection.session.info.user, cause, why);
             self.close(key, code, why);
@@ -143,7 +143,7 @@ impl<S: Socket> Shard<S> {
 
     /// Closes a connection with a code of the protocol, behind the messages that wait. A slow client gets
     /// only the rest of a frame that was begun. The close frame says why, unless `why` is empty.
-    pub(super) fn close(&mut self, key: Key, code: Disconnect, why: &str) {
+    pub(super) fn close(&mut self, key: ConnectionKey, code: Disconnect, why: &str) {
         let count = match code {
             Disconnect::Slow => Some(&self.stats.closed_slow),
             Disconnect::NoPong => Some(&self.stats.closed_silent),
@@ -154,7 +154,7 @@ impl<S: Socket> Shard<S> {
         self.close_with(key, code.code(), &code.text(why));
     }
 
-    pub(super) fn close_with(&mut self, key: Key, code: u16, reason: &str) {
+    pub(super) fn close_with(&mut self, key: ConnectionKey, code: u16, reason: &str) {
         let Some(connection) = self.connections.open(key) else { return };
         if is_incident(code, reason) {
             let user = &connection.session.info.user;
@@ -170,7 +170,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Takes the client's close frame. It may be the answer to the gateway's.
-    pub(super) fn handle_close(&mut self, key: Key, code: u16) {
+    pub(super) fn handle_close(&mut self, key: ConnectionKey, code: u16) {
         if self.connections.open(key).is_some() {
             let code = if code == 1005 { 1000 } else { code };
             self.close_with(key, code, "");
@@ -180,7 +180,7 @@ impl<S: Socket> Shard<S> {
     }
 
     /// Forgets a connection: its socket closes.
-    pub(super) fn remove(&mut self, key: Key) {
+    pub(super) fn remove(&mut self, key: ConnectionKey) {
         self.end_session(key);
         let Some(connection) = self.connections.remove(key) else { return };
         self.unsent.forget(&connection.backlog);
@@ -196,7 +196,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    fn end_session(&mut self, key: Key) {
+    fn end_session(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         let rules = self.rules.clone();
         let scene = rules.scene();
@@ -209,7 +209,7 @@ impl<S: Socket> Shard<S> {
     pub(super) fn stop(&mut self) {
         for key in self.connections.keys(|_| true) {
             self.close(key, Disconnect::Shutdown, "");
-            while self.write(key) == Written::Part {}
+            while self.write(key) == WriteOutcome::Part {}
             self.remove(key);
         }
     }
@@ -242,14 +242,14 @@ fn take_turns<S: Socket>(
 }
 
 /// Writes to a connection whose socket is full, until nothing waits any more.
-async fn write_loop<S: Socket>(shard: Shared<S>, socket: Rc<S>, key: Key) {
+async fn write_loop<S: Socket>(shard: SharedShard<S>, socket: Rc<S>, key: ConnectionKey) {
     loop {
         let broken = socket.writable().await.is_err();
         let written = shard.borrow_mut().write_rest(key, broken);
         match written {
-            Written::All | Written::AllAtOnce | Written::Gone => return,
-            Written::Part => tokio::task::yield_now().await,
-            Written::SocketFull => {}
+            WriteOutcome::All | WriteOutcome::AllAtOnce | WriteOutcome::Gone => return,
+            WriteOutcome::Part => tokio::task::yield_now().await,
+            WriteOutcome::SocketFull => {}
         }
     }
 }

@@ -5,13 +5,13 @@ use std::mem::{replace, take};
 
 use super::crowds::{Crowds, WRITES_A_TURN};
 use super::underway::Underway;
-use crate::gateway::connection::{Connection, Key};
+use crate::gateway::connection::{Connection, ConnectionKey};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     /// Connections to write to at the end of the batch.
-    batch: VecDeque<Key>,
+    batch: VecDeque<ConnectionKey>,
     /// Connections to write to a few at a time.
     pub(super) crowds: Crowds,
     /// Whether a task writes to them.
@@ -20,7 +20,7 @@ pub(super) struct WriteQueue {
     written_before: usize,
     /// Connections for which much waits, mostly long answers: a history, or the presence of a large room. All members of
     /// a room may ask at the same moment, so the shard writes to these clients one after the other.
-    long: VecDeque<Key>,
+    long: VecDeque<ConnectionKey>,
     /// Whether a task writes to them.
     long_written: bool,
     pub(super) underway: Underway,
@@ -61,14 +61,14 @@ impl WriteQueue {
     }
 
     /// The next connection of the batch.
-    pub(super) fn next(&mut self) -> Option<Key> {
+    pub(super) fn next(&mut self) -> Option<ConnectionKey> {
         let next = self.batch.pop_front()?;
         self.written_before += 1;
         Some(next)
     }
 
     /// The next connection for which much waits. The task that writes to them ends when there is none.
-    pub(super) fn next_long(&mut self) -> Option<Key> {
+    pub(super) fn next_long(&mut self) -> Option<ConnectionKey> {
         let next = self.long.pop_front();
         self.long_written = next.is_some();
         next

@@ -18,12 +18,12 @@ use super::{Listener, Socket, Transport, poll_read, poll_write};
 /// One end of a pair. Dropping it closes both directions.
 #[derive(Debug)]
 pub struct MemorySocket {
-    incoming: Arc<Mutex<Pipe>>,
-    outgoing: Arc<Mutex<Pipe>>,
+    incoming: Arc<Mutex<MemoryPipe>>,
+    outgoing: Arc<Mutex<MemoryPipe>>,
 }
 
 #[derive(Debug)]
-struct Pipe {
+struct MemoryPipe {
     bytes: VecDeque<u8>,
     bytes_max: usize,
     closed: bool,
@@ -33,7 +33,7 @@ struct Pipe {
     writer: Option<Waker>,
 }
 
-impl Pipe {
+impl MemoryPipe {
     fn wake(&mut self) {
         for waker in [self.reader.take(), self.writer.take()].into_iter().flatten() {
             waker.wake();
@@ -45,7 +45,7 @@ impl MemorySocket {
     /// Two ends; each direction holds up to `bytes_max` bytes, as a kernel's socket buffers do.
     pub fn pair(bytes_max: usize) -> (Self, Self) {
         let pipe = || {
-            Arc::new(Mutex::new(Pipe {
+            Arc::new(Mutex::new(MemoryPipe {
                 bytes: VecDeque::new(),
                 bytes_max,
                 closed: false,

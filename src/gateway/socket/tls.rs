@@ -55,11 +55,11 @@ impl Buffers {
 #[derive(Debug)]
 pub struct TlsSocket<S> {
     io: S,
-    state: RefCell<State>,
+    state: RefCell<TlsState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct TlsState {
     session: Box<TlsSession>,
     /// Records for which the socket had no room.
     unsent: Vec<u8>,
@@ -74,7 +74,7 @@ impl<S: Socket> TlsSocket<S> {
     /// Speaks TLS as a server.
     pub fn new(io: S, config: Arc<ServerConfig>) -> io::Result<Self> {
         let session = Box::new(TlsSession::new(config).map_err(Mistake::from)?);
-        let state = State { session, unsent: Vec::new(), ahead: false, began: false };
+        let state = TlsState { session, unsent: Vec::new(), ahead: false, began: false };
         Ok(Self { io, state: RefCell::new(state) })
     }
 
@@ -84,7 +84,7 @@ impl<S: Socket> TlsSocket<S> {
     }
 
     /// Reads once, and returns how much payload is in `into`. None may have come yet.
-    fn receive(&self, state: &mut State, into: &mut [u8]) -> io::Result<usize> {
+    fn receive(&self, state: &mut TlsState, into: &mut [u8]) -> io::Result<usize> {
         BUFFERS.with_borrow_mut(|Buffers { arrived, sealed, .. }| {
             // A handshake that begins with more than the buffer ends here: no bytes are read then.
             let kept = state.session.partial.len();
@@ -241,7 +241,7 @@ impl<S: Socket> Socket for TlsSocket<S> {
 }
 
 /// Copies the payload of the next record. It never ends behind the first byte of a further slice: that byte
-/// couldn't be held back, see [`State::ahead`], because a caller may replace a slice of which nothing is written.
+/// couldn't be held back, see [`TlsState::ahead`], because a caller may replace a slice of which nothing is written.
 fn gather(slices: &[IoSlice<'_>], payload: &mut Vec<u8>) {
     payload.clear();
     for slice in slices {
@@ -291,7 +291,7 @@ impl<S: Socket + Unpin> AsyncWrite for TlsSocket<S> {
 #[derive(Debug)]
 pub struct TlsTransport<T> {
     io: T,
-    state: State,
+    state: TlsState,
 }
 
 impl<T: Transport> Transport for TlsTransport<T> {

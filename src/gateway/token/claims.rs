@@ -20,7 +20,7 @@ const META_BYTES_MAX: usize = 4096;
 
 /// The claims of a connect token.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Claims {
+pub struct ConnectClaims {
     /// The user id; empty = anonymous.
     pub user: String,
     /// How long the connection goes on.
@@ -35,7 +35,7 @@ pub struct Claims {
     pub unused: Option<String>,
 }
 
-impl Claims {
+impl ConnectClaims {
     /// Bytes that a session keeps of them.
     pub(in crate::gateway) fn bytes(&self) -> usize {
         let meta = self.credentials.meta.as_ref().map_or(0, Bytes::len);
@@ -185,8 +185,8 @@ impl RawClaims<'_> {
     }
 
     /// The claims of a connect token.
-    pub(super) fn connect(&self, now: u64) -> Result<Claims, TokenError> {
-        Ok(Claims {
+    pub(super) fn connect(&self, now: u64) -> Result<ConnectClaims, TokenError> {
+        Ok(ConnectClaims {
             user: self.user()?,
             lifetime: Lifetime::until(self.expires(now)?),
             info: bytes("info", self.info, self.b64info)?,

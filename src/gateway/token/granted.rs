@@ -8,12 +8,12 @@ use serde_json::value::RawValue;
 
 use super::claims::{Options, copied, is_kept, names, subs, unused};
 use super::form::{bytes, claim, raw_fields, time};
-use super::{Claims, Credentials, Grant, Lifetime, TokenError};
+use super::{ConnectClaims, Credentials, Grant, Lifetime, TokenError};
 
 /// The answer about a client that connects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::gateway) struct Connected {
-    pub(in crate::gateway) claims: Claims,
+    pub(in crate::gateway) claims: ConnectClaims,
     /// Data for the client, which comes with the connect reply; empty = none.
     pub(in crate::gateway) data: Bytes,
 }
@@ -49,17 +49,17 @@ pub(in crate::gateway) struct Published {
 raw_fields! {
     /// Every field that a result may have, whatever it is about.
     #[derive(Default)]
-    struct Fields {
+    struct ResultFields {
         user expired expire_at info b64info data b64data meta channels subs tags skip_history
         idempotency_key version version_epoch
     }
 }
 
-fn read(result: &str) -> Result<Fields<'_>, TokenError> {
+fn read(result: &str) -> Result<ResultFields<'_>, TokenError> {
     let wrong = |why: String| TokenError::Claim(format!("result must be an object{why}"));
     match result {
         // PHP writes an empty object so. A list of values would be read as fields, too.
-        "[]" => Ok(Fields::default()),
+        "[]" => Ok(ResultFields::default()),
         result if !result.starts_with('{') => Err(wrong(String::new())),
         result => serde_json::from_str(result).map_err(|error| wrong(format!(": {error}"))),
     }
@@ -70,7 +70,7 @@ fn object(value: Option<&RawValue>) -> Option<&RawValue> {
     value.filter(|value| value.get() != "[]")
 }
 
-impl Fields<'_> {
+impl ResultFields<'_> {
     fn expires(&self) -> Result<Option<u64>, TokenError> {
         Ok(time("expire_at", self.expire_at)?.filter(|at| *at > 0))
     }
@@ -87,7 +87,7 @@ pub(in crate::gateway) fn connected(result: &str, now: u64) -> Result<Connected,
     channels.extend(names(fields.channels)?);
     let mut lifetime = Lifetime::until(fields.expires()?);
     lifetime.by_backend = true;
-    let claims = Claims {
+    let claims = ConnectClaims {
         user: claim("user", "a text", fields.user)?.unwrap_or_default(),
         lifetime,
         info: bytes("info", fields.info, fields.b64info)?,
@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn long_meta_is_forgotten_and_that_is_told() {
         let result = format!(r#"{{"meta":"{}"}}"#, "m".repeat(4_095));
-        let Claims { credentials, unused, .. } = connected(&result, 7).expect("a result").claims;
+        let ConnectClaims { credentials, unused, .. } =
+            connected(&result, 7).expect("a result").claims;
         assert_eq!(credentials.meta, None);
         assert!(unused.is_some_and(|why| why.contains("4097 bytes")));
         assert!(renewed(&result).expect("a result").unused.is_some());

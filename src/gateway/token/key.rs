@@ -58,12 +58,12 @@ pub struct Key {
     pub(super) algorithm: Algorithm,
     /// The only kind of tokens that it may sign; `None` = both.
     pub(super) purpose: Option<TokenPurpose>,
-    half: Half,
+    half: PublicHalf,
 }
 
 /// The half of a key that verifies.
 #[derive(Clone)]
-enum Half {
+enum PublicHalf {
     Jwt(Jwt, DecodingKey),
     /// The crate for tokens doesn't have this curve.
     P521(VerifyingKey),
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Key {
 impl Key {
     /// A secret for HS256, of any length.
     pub fn hs256(secret: &[u8]) -> Self {
-        let half = Half::Jwt(Jwt::HS256, DecodingKey::from_secret(secret));
+        let half = PublicHalf::Jwt(Jwt::HS256, DecodingKey::from_secret(secret));
         Self { id: None, algorithm: Algorithm::Hs256, purpose: None, half }
     }
 
@@ -112,10 +112,10 @@ impl Key {
     /// Whether the key made a signature, given in base64url, of a message.
     pub(super) fn has_signed(&self, message: &str, signature: &str) -> bool {
         match &self.half {
-            Half::Jwt(algorithm, key) => {
+            PublicHalf::Jwt(algorithm, key) => {
                 crypto::verify(signature, message.as_bytes(), key, *algorithm).unwrap_or(false)
             }
-            Half::P521(key) => from_base64(signature)
+            PublicHalf::P521(key) => from_base64(signature)
                 .and_then(|bytes| Signature::from_slice(&bytes).ok())
                 .is_some_and(|signature| key.verify(message.as_bytes(), &signature).is_ok()),
         }
@@ -145,7 +145,7 @@ fn secret_bytes(algorithm: Algorithm) -> Option<usize> {
 }
 
 /// Makes the half that verifies. It refuses a key that would only fail later, with each token.
-fn half(algorithm: Algorithm, public: Public<'_>) -> Result<Half, KeyError> {
+fn half(algorithm: Algorithm, public: Public<'_>) -> Result<PublicHalf, KeyError> {
     let wrong = KeyError::Kind(algorithm.name());
     let key = match public {
         Public::Secret(secret) => DecodingKey::from_secret(secret),
@@ -154,7 +154,7 @@ fn half(algorithm: Algorithm, public: Public<'_>) -> Result<Half, KeyError> {
             DecodingKey::from_rsa_raw_components(n, e)
         }
         Public::Point(point) if algorithm == Algorithm::Es512 => {
-            return VerifyingKey::from_sec1_bytes(point).map(Half::P521).map_err(|_| wrong);
+            return VerifyingKey::from_sec1_bytes(point).map(PublicHalf::P521).map_err(|_| wrong);
         }
         Public::Point(point) => DecodingKey::from_ec_der(point),
         Public::Ed25519(bytes) if bytes.len() == 32 => DecodingKey::from_ed_der(bytes),
@@ -163,12 +163,12 @@ fn half(algorithm: Algorithm, public: Public<'_>) -> Result<Half, KeyError> {
     let jwt: Jwt = algorithm.name().parse().map_err(|_| wrong.clone())?;
     // A verifier is made from the key at each use. If that fails, the key is of another family or curve.
     match crypto::verify("", b"", &key, jwt) {
-        Ok(_) => Ok(Half::Jwt(jwt, key)),
+        Ok(_) => Ok(PublicHalf::Jwt(jwt, key)),
         Err(_) => Err(wrong),
     }
 }
 
-fn from_pem(algorithm: Algorithm, text: &str) -> Result<Half, KeyError> {
+fn from_pem(algorithm: Algorithm, text: &str) -> Result<PublicHalf, KeyError> {
     let (label, document) = Document::from_pem(text).map_err(|_| KeyError::Form)?;
     match label {
         "PUBLIC KEY" => {}
@@ -195,7 +195,7 @@ fn from_pem(algorithm: Algorithm, text: &str) -> Result<Half, KeyError> {
     }
 }
 
-fn from_pkcs1(algorithm: Algorithm, der: &[u8]) -> Result<Half, KeyError> {
+fn from_pkcs1(algorithm: Algorithm, der: &[u8]) -> Result<PublicHalf, KeyError> {
     let (n, e) = rsa_numbers(der).ok_or(KeyError::Form)?;
     half(algorithm, Public::Rsa { n, e })
 }

@@ -51,10 +51,10 @@ pub enum KeySetError {
 
 /// A set of keys that is replaced from time to time. Clones are the same set.
 #[derive(Debug, Clone, Default)]
-pub struct KeySet(Arc<Shared>);
+pub struct KeySet(Arc<SharedKeys>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SharedKeys {
     /// `None` until the first set has come.
     set: ArcSwapOption<Set>,
     /// Whether the last fetch has failed.
@@ -91,7 +91,7 @@ impl Ids {
 
 /// The result of checking a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Finding {
+pub(super) enum SignatureCheck {
     /// One of the keys made it.
     Signed,
     /// None did.
@@ -155,9 +155,9 @@ impl KeySet {
         algorithm: &str,
         id: Option<&str>,
         signed: impl Fn(&Key) -> bool,
-    ) -> Finding {
+    ) -> SignatureCheck {
         if Algorithm::of(algorithm).is_none_or(Algorithm::has_secret) {
-            return Finding::Refused;
+            return SignatureCheck::Refused;
         }
         let set = self.0.set.load();
         let Some(Set { keys, fetched, .. }) = set.as_deref() else {
@@ -167,7 +167,7 @@ impl KeySet {
         let named = |key: &&Key| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
         let mut fitting = keys.iter().filter(named).filter(|key| key.algorithm.name() == algorithm);
         if fitting.any(signed) {
-            return Finding::Signed;
+            return SignatureCheck::Signed;
         }
         match id {
             Some(id) if !keys.iter().any(|key| key.id.as_deref() == Some(id)) => self.miss(id),
@@ -175,29 +175,29 @@ impl KeySet {
             _ => {
                 self.0.wish.notify_one();
                 let is_fresh = fetched.is_some_and(|fetched| fetched.elapsed() < FRESH);
-                if is_fresh { Finding::Refused } else { self.awaited() }
+                if is_fresh { SignatureCheck::Refused } else { self.awaited() }
             }
         }
     }
 
     /// Asks for a new set because of a key that isn't in this one.
-    fn miss(&self, id: &str) -> Finding {
+    fn miss(&self, id: &str) -> SignatureCheck {
         if id.len() > KEY_ID_BYTES_MAX {
-            return Finding::Refused;
+            return SignatureCheck::Refused;
         }
         let mut ids = lock(&self.0.ids);
         if ids.wanted.len() < MISSING_MAX {
             ids.wanted.insert(id.to_owned());
         }
         self.0.wish.notify_one();
-        if ids.missing.contains(id) { Finding::Refused } else { self.awaited() }
+        if ids.missing.contains(id) { SignatureCheck::Refused } else { self.awaited() }
     }
 
     /// The finding about a key that the next set may have.
-    fn awaited(&self) -> Finding {
+    fn awaited(&self) -> SignatureCheck {
         match self.0.is_failing.load(Ordering::Relaxed) {
-            true => Finding::Unreachable,
-            false => Finding::Unknown,
+            true => SignatureCheck::Unreachable,
+            false => SignatureCheck::Unknown,
         }
     }
 }

@@ -7,12 +7,12 @@ const PAUSE_MS: u64 = 1000 / TOKENS_PER_SECOND;
 
 /// The tokens that a client has sent lately.
 #[derive(Debug, Default)]
-pub(in crate::gateway) struct Pace {
+pub(in crate::gateway) struct TokenPace {
     /// When all of them would have come at that rate, in milliseconds of the Unix epoch.
     until: u64,
 }
 
-impl Pace {
+impl TokenPace {
     /// Counts one; false = there were too many. `burst`: how many may come at once.
     pub(in crate::gateway) fn take(&mut self, now_ms: u64, burst: u64) -> bool {
         let latest = now_ms + burst * PAUSE_MS;
@@ -29,7 +29,7 @@ mod tests {
 
     #[test]
     fn a_burst_may_come_at_once_and_then_the_rate_holds() {
-        let mut pace = Pace::default();
+        let mut pace = TokenPace::default();
         let mut taken = |now| (0..).take_while(|_| pace.take(now, 300)).count() as u64;
         assert_eq!(taken(1_000_000), 300);
         assert_eq!(taken(1_001_000), TOKENS_PER_SECOND);

@@ -31,10 +31,10 @@ pub enum SigningError {
 /// A key that signs tokens by one algorithm.
 pub struct SigningKey {
     algorithm: Algorithm,
-    half: Half,
+    half: PrivateHalf,
 }
 
-enum Half {
+enum PrivateHalf {
     Jwt(Jwt, EncodingKey),
     P521(Box<P521Key>),
 }
@@ -51,11 +51,11 @@ impl SigningKey {
                 }
                 let key = SecretKey::from_pkcs8_pem(text).map_err(|_| wrong())?;
                 let key = P521Key::from_slice(&key.to_bytes()).map_err(|_| wrong())?;
-                Half::P521(Box::new(key))
+                PrivateHalf::P521(Box::new(key))
             }
             _ => {
                 let jwt = algorithm.name().parse().map_err(|_| wrong())?;
-                Half::Jwt(jwt, encoding_key(algorithm, text)?)
+                PrivateHalf::Jwt(jwt, encoding_key(algorithm, text)?)
             }
         };
         let key = Self { algorithm, half };
@@ -82,8 +82,8 @@ impl SigningKey {
     /// The signature of a message, in base64url.
     fn signature(&self, message: &[u8]) -> Option<String> {
         match &self.half {
-            Half::Jwt(algorithm, key) => crypto::sign(message, key, *algorithm).ok(),
-            Half::P521(key) => {
+            PrivateHalf::Jwt(algorithm, key) => crypto::sign(message, key, *algorithm).ok(),
+            PrivateHalf::P521(key) => {
                 let signature: Signature = key.try_sign(message).ok()?;
                 Some(URL_SAFE_NO_PAD.encode(signature.to_bytes()))
             }

@@ -235,7 +235,10 @@ fn times_may_have_fractions_and_claims_may_be_null() {
     let claims = json!({"sub":null,"exp":1000.9,"nbf":900.5,"info":null,"channels":null});
     let token = hs256(&claims);
     let lifetime = Lifetime::until(Some(1000));
-    assert_eq!(verifier().verify(&token, 990), Ok(Claims { lifetime, ..Claims::default() }));
+    assert_eq!(
+        verifier().verify(&token, 990),
+        Ok(ConnectClaims { lifetime, ..ConnectClaims::default() })
+    );
     assert_eq!(verifier().verify(&token, 1030), Err(TokenError::Expired(30)));
     let early = TokenError::Early { claim: "nbf", seconds: 100 };
     assert_eq!(verifier().verify(&token, 800), Err(early));

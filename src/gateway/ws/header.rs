@@ -5,7 +5,7 @@ use super::{PACKED, WsError};
 const RESERVED: u8 = 0x70;
 
 /// The header of a frame from a client.
-pub(super) struct Header {
+pub(super) struct FrameHeader {
     /// Whether the message ends with this frame.
     pub(super) fin: bool,
     /// Whether this frame begins a packed message.
@@ -18,7 +18,7 @@ pub(super) struct Header {
     pub(super) payload: usize,
 }
 
-impl Header {
+impl FrameHeader {
     /// `Ok(Err(n))`: at least `n` bytes are needed. `payload_max`: the longest payload of any kind.
     #[inline]
     pub(super) fn parse(bytes: &[u8], payload_max: usize) -> Result<Result<Self, usize>, WsError> {

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::backlog::{Finished, NewsLine};
 use super::desk::{NewsBatch, TakenBatch};
-use super::reports::{REPORTS, Reports, Waiting};
+use super::reports::{REPORTS, ReportBatch, Reports};
 use super::{NewsForm, now_ms};
 use crate::delivery::event::Event;
 use crate::hooks::Backend;
@@ -44,12 +44,12 @@ impl Outbox {
 struct OpenBatch {
     number: u64,
     /// By the number of the backend.
-    parts: BTreeMap<usize, Part>,
+    parts: BTreeMap<usize, BatchPart>,
 }
 
 /// The events of a batch for one backend.
 #[derive(Debug, Default)]
-struct Part {
+struct BatchPart {
     sent: Vec<Arc<str>>,
     taken: BTreeSet<Arc<str>>,
 }
@@ -153,7 +153,9 @@ impl Outbox {
     fn report(&mut self, reports: &Reports) {
         let Some(name) = self.reports.as_ref().filter(|_| !self.is_reporting) else { return };
         let Ok(place) = self.batches.try_reserve() else { return };
-        let Some(Waiting { number, lines: events, dropped }) = reports.take(name) else { return };
+        let Some(ReportBatch { number, lines: events, dropped }) = reports.take(name) else {
+            return;
+        };
         if dropped > 0 {
             let why = "events are left out: too many wait for the backend at this node";
             self.backend.note_unused(why);

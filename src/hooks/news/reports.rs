@@ -19,7 +19,7 @@ const BATCH_MAX: usize = 256;
 
 /// An event in the form of its backend.
 #[derive(Debug)]
-pub struct Report {
+pub struct NodeReport {
     /// The kind, for the log.
     pub kind: &'static str,
     /// The event.
@@ -28,17 +28,17 @@ pub struct Report {
 
 /// See the module. A clone has the same ones.
 #[derive(Debug, Clone, Default)]
-pub struct Reports(Arc<Shared>);
+pub struct Reports(Arc<ReportQueues>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    queues: Mutex<BTreeMap<Arc<str>, Queue>>,
+struct ReportQueues {
+    queues: Mutex<BTreeMap<Arc<str>, ReportQueue>>,
     came: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    reports: VecDeque<Report>,
+struct ReportQueue {
+    reports: VecDeque<NodeReport>,
     bytes: usize,
     /// Reports that came before the first of the queue.
     before: u64,
@@ -47,15 +47,15 @@ struct Queue {
 
 /// Reports that go out together.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct ReportBatch {
     pub(super) number: u64,
     pub(super) lines: Vec<NewsLine>,
     /// How many were dropped before them.
     pub(super) dropped: u64,
 }
 
-impl Queue {
-    fn pop(&mut self) -> Option<Report> {
+impl ReportQueue {
+    fn pop(&mut self) -> Option<NodeReport> {
         let report = self.reports.pop_front()?;
         self.bytes -= report.json.len();
         self.before += 1;
@@ -65,7 +65,7 @@ impl Queue {
 
 impl Reports {
     /// Adds a report for the backend that gets those of this name.
-    pub fn add(&self, name: &Arc<str>, report: Report) {
+    pub fn add(&self, name: &Arc<str>, report: NodeReport) {
         let mut queues = lock(&self.0.queues);
         let queue = queues.entry(name.clone()).or_default();
         queue.bytes += report.json.len();
@@ -84,17 +84,17 @@ impl Reports {
     }
 
     /// Takes the next ones out; `None` if there are none.
-    pub(super) fn take(&self, name: &str) -> Option<Waiting> {
+    pub(super) fn take(&self, name: &str) -> Option<ReportBatch> {
         let mut queues = lock(&self.0.queues);
         let queue = queues.get_mut(name).filter(|queue| !queue.reports.is_empty())?;
         let (first, dropped) = (queue.before, std::mem::take(&mut queue.dropped));
         let count = queue.reports.len().min(BATCH_MAX);
         let reports = (0..count).filter_map(|_| queue.pop());
-        let lines = (first..).zip(reports).map(|(id, Report { kind, json })| {
+        let lines = (first..).zip(reports).map(|(id, NodeReport { kind, json })| {
             let id = format!("report {id}").into();
             NewsLine { id, kind, time_ms: 0, json }
         });
-        Some(Waiting { number: first, lines: lines.collect(), dropped })
+        Some(ReportBatch { number: first, lines: lines.collect(), dropped })
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
     fn the_oldest_reports_are_dropped() {
         let (reports, name) = (Reports::default(), Arc::from("shop"));
         for number in 0..REPORTS_MAX + 3 {
-            reports.add(&name, Report { kind: "client_event", json: number.to_string() });
+            reports.add(&name, NodeReport { kind: "client_event", json: number.to_string() });
         }
         assert!(reports.take("other").is_none());
         let taken = reports.take("shop").expect("reports");
@@ -114,7 +114,8 @@ mod tests {
         let next = reports.take("shop").expect("reports");
         assert_eq!((next.dropped, next.number), (0, 3 + BATCH_MAX as u64));
         for _ in 0..3 {
-            reports.add(&name, Report { kind: "client_event", json: "x".repeat(BYTES_MAX / 2) });
+            reports
+                .add(&name, NodeReport { kind: "client_event", json: "x".repeat(BYTES_MAX / 2) });
         }
         assert_eq!(reports.take("shop").expect("reports").lines.len(), 2, "by bytes");
     }

@@ -113,7 +113,7 @@ impl TlsSession {
                     }
                 }
                 Ok(ConnectionState::EncodeTlsData(mut data)) => {
-                    append(sealed, 0, |room| data.encode(room).map_err(Room::of_encoding))?;
+                    append(sealed, 0, |room| data.encode(room).map_err(NotWritten::of_encoding))?;
                 }
                 // The caller sends what is sealed, in this order.
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
@@ -124,11 +124,11 @@ impl TlsSession {
                         Say::Data(data) => {
                             let likely = data.len() + RECORD_OVERHEAD_BYTES;
                             append(sealed, likely, |room| {
-                                traffic.encrypt(data, room).map_err(Room::of_sealing)
+                                traffic.encrypt(data, room).map_err(NotWritten::of_sealing)
                             })?;
                         }
                         Say::End => append(sealed, RECORD_OVERHEAD_BYTES, |room| {
-                            traffic.queue_close_notify(room).map_err(Room::of_sealing)
+                            traffic.queue_close_notify(room).map_err(NotWritten::of_sealing)
                         })?,
                     }
                     return Ok((used + discard, filled));
@@ -141,7 +141,9 @@ impl TlsSession {
                     let rest = &mut arrived[used + discard..];
                     let alert = self.tls.process_tls_records(rest).state;
                     if let Ok(ConnectionState::EncodeTlsData(mut alert)) = alert {
-                        append(sealed, 0, |room| alert.encode(room).map_err(Room::of_encoding))?;
+                        append(sealed, 0, |room| {
+                            alert.encode(room).map_err(NotWritten::of_encoding)
+                        })?;
                     }
                     return Err(error);
                 }
@@ -158,14 +160,14 @@ impl fmt::Debug for TlsSession {
 }
 
 /// Why nothing was written behind the sealed records.
-enum Room {
+enum NotWritten {
     /// So much room is needed.
     Needed(usize),
     /// The keys are used up.
     Exhausted,
 }
 
-impl Room {
+impl NotWritten {
     fn of_encoding(error: EncodeError) -> Self {
         match error {
             EncodeError::InsufficientSize(InsufficientSizeError { required_size, .. }) => {
@@ -189,7 +191,7 @@ impl Room {
 fn append(
     sealed: &mut Vec<u8>,
     mut room: usize,
-    mut write: impl FnMut(&mut [u8]) -> Result<usize, Room>,
+    mut write: impl FnMut(&mut [u8]) -> Result<usize, NotWritten>,
 ) -> Result<(), rustls::Error> {
     let begin = sealed.len();
     loop {
@@ -199,7 +201,7 @@ fn append(
                 sealed.truncate(begin + written);
                 return Ok(());
             }
-            Err(Room::Needed(more)) if more > room => room = more,
+            Err(NotWritten::Needed(more)) if more > room => room = more,
             Err(_) => {
                 sealed.truncate(begin);
                 return Err(rustls::Error::EncryptError);
