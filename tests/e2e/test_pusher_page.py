@@ -8,11 +8,10 @@ from collections.abc import AsyncIterator
 from urllib.parse import parse_qs
 
 import pytest
-from harness import Node, cluster
+from harness import API_KEY, Node, cluster
 from harness.js_client import MODULES
 from harness.pusher import APP, CONFIG
 from playwright.async_api import BrowserContext, Page, Route, async_playwright, expect
-from test_admin import opened
 
 import pusher
 
@@ -66,7 +65,7 @@ async def pages(*users: tuple[str, Node]) -> AsyncIterator[list[Page]]:
     """A page for each (user, node)."""
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
-        made = []
+        opened = []
         for user, node in users:
             context = await browser.new_context()
             await serve(context, user)
@@ -75,8 +74,8 @@ async def pages(*users: tuple[str, Node]) -> AsyncIterator[list[Page]]:
             for library in LIBRARIES:
                 await page.add_script_tag(path=MODULES / "node_modules" / library)
             await page.evaluate(SCRIPT, {"host": node.host, "port": node.port, "key": APP["key"]})
-            made.append(page)
-        yield made
+            opened.append(page)
+        yield opened
         await browser.close()
 
 
@@ -96,12 +95,15 @@ async def test_pages_with_echo_whisper_and_see_who_is_there() -> None:
         service.trigger("presence-room", "App\\Events\\Made", {"text": "<i>new</i>"})
         for page in (ann, bo):
             await expect(page.locator("#made")).to_have_text("<i>new</i>")
-        async with opened(c[0]) as admin:
-            await admin.get_by_role("link", name="Find").click()
-            await admin.fill("#name", "shop:presence-room")
-            await admin.press("#name", "Enter")
-            for text in ("2 subscribers: 1 on n1, 1 on n2", "<b>bo</b>", "<i>new</i>"):
-                await expect(admin.locator("#found")).to_contain_text(text)
+        admin = await bo.context.new_page()
+        await admin.goto(f"{c[0].http}/admin")
+        await admin.fill("#key", API_KEY)
+        await admin.press("#key", "Enter")
+        await admin.get_by_role("link", name="Find").click()
+        await admin.fill("#name", "shop:presence-room")
+        await admin.press("#name", "Enter")
+        for text in ("2 subscribers: 1 on n1, 1 on n2", "<b>bo</b>", "<i>new</i>"):
+            await expect(admin.locator("#found")).to_contain_text(text)
         await bo.close()
         await expect(ann.locator("#here")).to_have_text("ann")
 
