@@ -22,6 +22,15 @@ pub struct ChannelAudience {
     pub gateways: Gateways,
     /// Whether subscribers are told of clients that come and leave.
     pub join_leave: bool,
+    /// `None` if no client is present, as in all inboxes and in channels without presence.
+    clients: Option<Box<ChannelClients>>,
+}
+
+// Each idle client has one for its inbox.
+const _: () = assert!(size_of::<ChannelAudience>() <= size_of::<Gateways>() + 16);
+
+#[derive(Clone, PartialEq, Debug, Default)]
+struct ChannelClients {
     present: SmallMap<ClientId, Box<(Incarnation, ClientInfo)>>,
     present_bytes: usize,
     /// Clients for which presence had no room, with their gateways and users.
@@ -39,26 +48,8 @@ pub struct Crowd {
     pub users: u64,
 }
 
-impl ChannelAudience {
-    /// Adds a client that isn't here yet. Returns whether presence has room to show it.
-    pub(super) fn add(&mut self, gateway: Incarnation, info: ClientInfo) -> bool {
-        let fits = self.present.len() < PRESENT_MAX
-            && self.present_bytes + info.bytes() <= PRESENT_BYTES_MAX;
-        if !fits && self.unshown.len() >= UNSHOWN_MAX {
-            return false;
-        }
-        *self.users.get_or_default(info.user.clone()) += 1;
-        if fits {
-            self.present_bytes += info.bytes();
-            self.present.insert(info.client, Box::new((gateway, info)));
-        } else {
-            self.unshown.insert(info.client, (gateway, info.user));
-        }
-        fits
-    }
-
-    /// Removes a client. Returns it if presence showed it.
-    pub(super) fn remove(&mut self, client: ClientId) -> Option<ClientInfo> {
+impl ChannelClients {
+    fn remove(&mut self, client: ClientId) -> Option<ClientInfo> {
         let Some(present) = self.present.remove(&client) else {
             let (_, user) = self.unshown.remove(&client)?;
             self.uncount(&user);
@@ -70,11 +61,6 @@ impl ChannelAudience {
         Some(info)
     }
 
-    /// About the bytes that the clients take in memory.
-    pub(super) fn bytes(&self) -> usize {
-        self.present_bytes + (self.present.len() + self.unshown.len()) * CLIENT_BYTES
-    }
-
     fn uncount(&mut self, user: &str) {
         let Some(clients) = self.users.get_mut(user) else { return };
         *clients -= 1;
@@ -82,50 +68,85 @@ impl ChannelAudience {
             self.users.remove(user);
         }
     }
+}
+
+impl ChannelAudience {
+    /// Adds a client that isn't here yet. Returns whether presence has room to show it.
+    pub(super) fn add(&mut self, gateway: Incarnation, info: ClientInfo) -> bool {
+        let all = self.clients.get_or_insert_default();
+        let fits = all.present.len() < PRESENT_MAX
+            && all.present_bytes + info.bytes() <= PRESENT_BYTES_MAX;
+        if !fits && all.unshown.len() >= UNSHOWN_MAX {
+            return false;
+        }
+        *all.users.get_or_default(info.user.clone()) += 1;
+        if fits {
+            all.present_bytes += info.bytes();
+            all.present.insert(info.client, Box::new((gateway, info)));
+        } else {
+            all.unshown.insert(info.client, (gateway, info.user));
+        }
+        fits
+    }
+
+    /// Removes a client. Returns it if presence showed it.
+    pub(super) fn remove(&mut self, client: ClientId) -> Option<ClientInfo> {
+        let shown = self.clients.as_mut()?.remove(client);
+        self.clients.take_if(|all| all.users.is_empty());
+        shown
+    }
+
+    /// About the bytes that the clients take in memory.
+    pub(super) fn bytes(&self) -> usize {
+        let Some(all) = &self.clients else { return 0 };
+        all.present_bytes + (all.present.len() + all.unshown.len()) * CLIENT_BYTES
+    }
 
     /// How many clients and users are here.
     pub fn crowd(&self) -> Crowd {
-        let clients = self.present.len() + self.unshown.len();
-        Crowd { clients: clients as u64, users: self.users.len() as u64 }
+        let Some(all) = &self.clients else { return Crowd::default() };
+        let clients = all.present.len() + all.unshown.len();
+        Crowd { clients: clients as u64, users: all.users.len() as u64 }
     }
 
     /// The users who are here, shown or not. Clients without a user count as one.
     pub(super) fn users(&self) -> impl Iterator<Item = &str> {
-        self.users.keys().map(|user| &**user)
+        self.clients.iter().flat_map(|all| all.users.keys()).map(|user| &**user)
     }
 
     /// Whether a user has a client here.
     pub(super) fn has_user(&self, user: &str) -> bool {
-        self.users.get(user).is_some()
+        self.clients.as_ref().is_some_and(|all| all.users.get(user).is_some())
     }
 
     /// The clients that presence shows.
     pub fn present(&self) -> impl Iterator<Item = &ClientInfo> {
-        self.present.values().map(|present| &present.1)
+        self.clients.iter().flat_map(|all| all.present.values()).map(|present| &present.1)
     }
 
     /// Whether presence is so full that it isn't worth it to tell everything again.
     pub(super) fn is_full(&self) -> bool {
-        self.present.len() >= PRESENT_MAX / 10 * 9
-            || self.present_bytes >= PRESENT_BYTES_MAX / 10 * 9
+        let Some(all) = &self.clients else { return false };
+        all.present.len() >= PRESENT_MAX / 10 * 9 || all.present_bytes >= PRESENT_BYTES_MAX / 10 * 9
     }
 
     /// Whether a client is here through this gateway.
     pub(super) fn is_at(&self, client: ClientId, gateway: Incarnation) -> bool {
-        self.present.get(&client).is_some_and(|present| present.0 == gateway)
-            || self.unshown.get(&client).is_some_and(|(at, _)| *at == gateway)
+        let Some(all) = &self.clients else { return false };
+        all.present.get(&client).is_some_and(|present| present.0 == gateway)
+            || all.unshown.get(&client).is_some_and(|(at, _)| *at == gateway)
     }
 
     /// The clients of a gateway that presence shows, in order.
     pub(super) fn shown_of(&self, gateway: Incarnation) -> impl Iterator<Item = ClientId> {
-        let here = self.present.iter().filter(move |(_, present)| present.0 == gateway);
-        here.map(|(client, _)| *client)
+        let all = self.clients.iter().flat_map(|all| &all.present);
+        all.filter(move |(_, present)| present.0 == gateway).map(|(client, _)| *client)
     }
 
     /// The clients of a gateway for which presence has no room, in order.
     pub(super) fn unshown_of(&self, gateway: Incarnation) -> impl Iterator<Item = ClientId> {
-        let here = self.unshown.iter().filter(move |(_, (at, _))| *at == gateway);
-        here.map(|(client, _)| *client)
+        let all = self.clients.iter().flat_map(|all| &all.unshown);
+        all.filter(move |(_, (at, _))| *at == gateway).map(|(client, _)| *client)
     }
 
     /// A client that came or left, and the gateways that are told of it.
