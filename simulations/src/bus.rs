@@ -18,7 +18,7 @@ mod processes;
 mod weather;
 
 use processes::BusNode;
-use weather::Weather;
+use weather::BusWeather;
 
 /// Virtual milliseconds between two steps.
 const STEP_MS: u64 = 25;
@@ -80,7 +80,7 @@ struct BusWorld {
     /// Processes act until the last fault has ended and some time has passed.
     busy_until: u64,
     nodes: BTreeMap<Incarnation, BusNode>,
-    weather: Weather,
+    weather: BusWeather,
     /// By time, and in the order in which they were caused.
     events: BTreeMap<(u64, u64), BusEvent>,
     /// Numbers events, subscribers and messages.
@@ -100,7 +100,7 @@ pub(crate) fn run(seed: u64, timeline: Timeline) -> anyhow::Result<Outcome> {
         now: 0,
         busy_until: plan.faulty_ms,
         nodes: BTreeMap::new(),
-        weather: Weather::default(),
+        weather: BusWeather::default(),
         events: BTreeMap::new(),
         count: 0,
         ledger: MessageLedger::default(),

@@ -4,6 +4,7 @@ import asyncio
 import json
 
 from harness.clients import connect
+from harness.node import Node
 from harness.redis import RedisClient, redis_cluster
 from harness.settings import token
 from harness.waiting import eventually
@@ -12,13 +13,13 @@ from harness.workerman import frames, serialized
 SHARED = ("--set", "processes.shared_namespace=chat")
 
 
-async def subscriber(node, command, name):
+async def subscriber(node: Node, command: str, name: str) -> RedisClient:
     client = await RedisClient.connect(node.redis_port)
     assert (await client(command, name))[2] == 1
     return client
 
 
-async def payloads(client, count):
+async def payloads(client: RedisClient, count: int) -> list[bytes]:
     return [frame.value[-1] for frame in await client.frames(count)]
 
 
@@ -33,7 +34,7 @@ async def test_messages_wait_for_a_node_that_stands_still_and_its_subscribers_ar
             await publisher.pipeline([("PUBLISH", "ab"[n % 2], n) for n in range(1, 100)])
             assert await publisher("PUBSUB", "NUMSUB", "quiet") == [b"quiet", 0]
 
-            async def is_missed():
+            async def is_missed() -> bool:
                 return len(await c[0].members()) == 2
 
             await eventually(is_missed, 20, "the node is taken for dead")
@@ -46,7 +47,10 @@ async def test_messages_wait_for_a_node_that_stands_still_and_its_subscribers_ar
 
 
 async def test_processes_and_clients_share_a_namespace_and_get_each_message_once():
-    async with redis_cluster(3, args=SHARED) as c, await connect("python", c[1], token=token("alice")) as alice:
+    async with (
+        redis_cluster(3, args=SHARED) as c,
+        await connect("python", c[1], token=token("alice")) as alice,
+    ):
         await alice.subscribe("chat:room")
         await alice.subscribe("long:room")
         near, far = [await subscriber(node, "SUBSCRIBE", "chat:room") for node in (c[0], c[2])]
@@ -71,9 +75,14 @@ async def test_processes_and_clients_share_a_namespace_and_get_each_message_once
         await alice.publish("chat:room", {"from": "alice"})
         await c[2].call("publish", channel="chat:room", data={"from": "api"})
         for client in (near, far):
-            assert [json.loads(text) for text in await payloads(client, 2)] == [{"from": "alice"}, {"from": "api"}]
+            assert [json.loads(text) for text in await payloads(client, 2)] == [
+                {"from": "alice"},
+                {"from": "api"},
+            ]
         await publisher("PUBLISH", "chat:room", "null")
-        assert await asyncio.gather(*(payloads(client, 1) for client in (near, far, pattern))) == [[b"null"]] * 3
+        assert (
+            await asyncio.gather(*(payloads(client, 1) for client in (near, far, pattern))) == [[b"null"]] * 3
+        )
         seen = await alice.events.count(604, "publication")
         assert [event["data"] for event in seen[601:]] == [{"from": "alice"}, {"from": "api"}, None]
         for client in (near, far, pattern, publisher):
@@ -84,13 +93,15 @@ async def test_workerman_and_redis_meet_in_a_shared_channel_without_history():
     args = ("--set", "processes.shared_namespace=readonly", "--set", "workerman.channel_listen=0")
     name = "readonly:room"
 
-    def event(data):
+    def event(data: object) -> bytes:
         return serialized({"type": "event", "channel": name, "data": data})
 
     async with redis_cluster(2, args=args) as c, frames(c[0], "channel") as php:
         redis = await subscriber(c[1], "SUBSCRIBE", name)
         publish = {"type": "publish", "channels": [name]}
-        php.send({"type": "subscribe", "channels": [name]}, publish | {"data": [1]}, publish | {"data": "[2]"})
+        php.send(
+            {"type": "subscribe", "channels": [name]}, publish | {"data": [1]}, publish | {"data": "[2]"}
+        )
         assert [await php.next(), await php.next()] == [event([1]), event("[2]")]
         assert await payloads(redis, 1) == [b"[2]"]
         await c[1].call("publish", channel=name, data=3)

@@ -88,7 +88,7 @@ impl BusWorld {
             return Ok(());
         }
         match self.random.random_range(0..100) {
-            0..20 if topic.name == QUIET && self.now < self.nodes[&id].started + YOUNG_MS => {
+            0..19 if topic.name == QUIET && self.now < self.nodes[&id].started + YOUNG_MS => {
                 self.subscribe(id, topic)?;
             }
             0..8 if topic.name != QUIET => self.subscribe(id, topic)?,

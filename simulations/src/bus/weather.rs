@@ -14,7 +14,7 @@ pub(super) const LATE_MS: u64 = 2_000;
 
 /// What is wrong with the way from one node to another.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Way {
+pub(super) struct LetterWay {
     /// All letters get lost.
     pub(super) cut_until: u64,
     /// Letters get lost, are late, and come twice.
@@ -26,10 +26,10 @@ pub(super) struct Way {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Weather(BTreeMap<[Incarnation; 2], Way>);
+pub(super) struct BusWeather(BTreeMap<[Incarnation; 2], LetterWay>);
 
-impl Weather {
-    pub(super) fn way(&mut self, from: Incarnation, to: Incarnation) -> &mut Way {
+impl BusWeather {
+    pub(super) fn way(&mut self, from: Incarnation, to: Incarnation) -> &mut LetterWay {
         self.0.entry([from, to]).or_default()
     }
 
