@@ -39,6 +39,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::api::{Api, DepartureStage, NodeFacts, Remains};
+use crate::bus::Bus;
 use crate::config::Config;
 use crate::data_dir::DataDirError;
 use crate::delivery::event::{CoreStatus, Event};
@@ -148,6 +149,7 @@ pub struct Node<L: Listener = TcpListener> {
     gatewayworker: Option<GatewayWorker>,
     /// The connections of an application's own processes.
     ports: Ports,
+    bus: Bus,
     /// The certificate that clients see, if they connect with TLS.
     certificate: Option<Arc<Certificate>>,
     /// The API with the present configuration.
@@ -260,7 +262,14 @@ impl<L: Listener> Node<L> {
                     gatewayworker.drain(pace).await;
                 }
             };
-            tokio::join!(self.gateway.drain(pace), of_php, self.ports.drain());
+            let of_processes = async {
+                self.ports.drain().await;
+                if self.ports.protocols().next().is_some() {
+                    // Their last messages must reach the other nodes before the links end.
+                    self.bus.settle().await;
+                }
+            };
+            tokio::join!(self.gateway.drain(pace), of_php, of_processes);
             departure.calls_answered().await;
         };
         if timeout(within, closed).await.is_err() {

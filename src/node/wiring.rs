@@ -205,6 +205,7 @@ pub(super) async fn start<L: Listener>(
         gateway,
         gatewayworker: None,
         ports,
+        bus: ground.bus.clone(),
         certificate,
         api,
         membership,

@@ -4,11 +4,13 @@ import asyncio
 import json
 import signal
 import struct
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 from harness import API_KEY, cluster, eventually
 from harness.node import orbweb
-from harness.workerman import PATIENCE_S, PORTS, Thrown, apps, frames, serialized
+from harness.workerman import PATIENCE_S, PORTS, App, Thrown, apps, frames, serialized
 
 # Values whose bytes depend on their place in a frame, and others that are easy to get wrong.
 VALUES = r"""
@@ -29,11 +31,11 @@ VALUES = r"""
 """
 
 
-async def until(check, what):
-    return await eventually(check, PATIENCE_S, what)
+async def until(check: Callable[[], bool], what: str) -> None:
+    await eventually(check, PATIENCE_S, what)
 
 
-async def listen(app, *channels):
+async def listen(app: App, *channels: str) -> None:
     """Subscribes, and returns when all nodes know it: an event of the process itself comes only after that."""
     for channel in channels:
         await app.run(f"Client::on('{channel}', fn ($data) => tell($data));")
@@ -42,7 +44,7 @@ async def listen(app, *channels):
     app.told.clear()
 
 
-def delivery(kind, channel, data):
+def delivery(kind: str, channel: str | int, data: str | int) -> bytes:
     return serialized({"type": kind, "channel": channel, "data": data})
 
 
@@ -118,7 +120,7 @@ async def test_values_and_jobs_outlive_a_node():
         await c.whole()
         adds = "$won = []; for ($n = 0; $n < 30; $n++) if ($g->add(\"lock$n\", getmypid())) $won[] = $n; return $won;"
         won = await asyncio.gather(*(app.run(adds) for app in all_apps))
-        assert sorted(sum(won, [])) == list(range(30)), "each lock has one winner"
+        assert sorted(n for own in won for n in own) == list(range(30)), "each lock has one winner"
         first = all_apps[0]
         await first.run("for ($n = 0; $n < 6; $n++) $g->{\"count$n\"} = 0; $g->float = 0.5; $g->list = [];")
         counts = """
@@ -164,7 +166,7 @@ async def test_events_and_jobs_reach_processes_at_all_nodes():
         await until(lambda: all(len(app.told) >= 500 for app in all_apps), "all events")
         assert [app.told for app in all_apps] == [list(range(500))] * 3
 
-        def told():
+        def told() -> list[int]:
             return sorted(it for app in all_apps for it in app.told)
 
         def forget():
@@ -253,7 +255,7 @@ async def test_without_a_cluster_a_command_fails_in_time_and_a_job_waits():
         await until(lambda: "patient" in app.told, "the job")
 
 
-async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_jobs(tmp_path):
+async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_jobs(tmp_path: Path):
     sockets = [f"workerman.{name}_listen=unix:{tmp_path}/{name}" for name in ("channel", "global_data")]
     async with cluster(2, args=PORTS) as c:
         local = await c.add(args=("--set", sockets[0], "--set", sockets[1], "--set", "drain_notice=0s"))
@@ -263,7 +265,7 @@ async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_j
             assert (await c[0].members())[local.name]["ports"] == {"channel": 1, "global_data": 1}
             assert await local.counter("orbweb_port_commands_total", protocol="global_data") == 2
 
-            async def command(*words):
+            async def command(*words: str) -> str:
                 done = await asyncio.to_thread(orbweb, *words, "--node", c[0].http, env={"ORBWEB_API_KEY": API_KEY})
                 return done.stdout
 
@@ -272,15 +274,17 @@ async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_j
             assert "global_data unix on n3" in await command("top", "--once")
             assert "processes at n3: 1 channel, 1 global_data" in await command("status")
 
-            # The node is told to leave before it has read the jobs.
+            # The node is told to leave before it has read the jobs and the event.
+            await listen(worker, "last")
             local.pause()
-            await app.run("for ($n = 0; $n < 20; $n++) Client::enqueue('q', $n);")
+            await app.run("for ($n = 0; $n < 20; $n++) Client::enqueue('q', $n); Client::publish('last', -1);")
             local.terminate()
             local.resume()
             assert await local.exit_code(40) == 0
             assert list(tmp_path.iterdir()) == [] and "drain.connections_left" not in local.log
+            await until(lambda: worker.told == [-1], "the event")
             await worker.run("Client::watch('q', fn ($job) => tell($job));")
-            await until(lambda: worker.told == list(range(20)), "all jobs")
+            await until(lambda: worker.told == list(range(-1, 20)), "all jobs")
 
 
 async def test_a_reload_changes_the_limit_of_connections():
