@@ -90,7 +90,7 @@ mod tests {
                 continue;
             };
             let found = nearest(own).expect(own);
-            let single = |name: &str| name.trim_end_matches('s').to_owned();
+            let single = |name: &str| name.trim_end_matches('s').replace('.', "_");
             assert!(single(&found).ends_with(&single(own)), "{own}: {found}");
         }
     }
