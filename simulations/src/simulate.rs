@@ -159,14 +159,22 @@ fn run(scenario: Scenario, seed: u64, trace: u8) -> anyhow::Result<Outcome> {
 mod tests {
     use super::*;
 
+    fn check_traces(scenario: Scenario) {
+        let first = run(scenario, 7, 0).expect("seed 7 passes");
+        let second = run(scenario, 7, 0).expect("seed 7 passes");
+        assert_eq!(first.fingerprint, second.fingerprint, "{scenario}");
+        let other = run(scenario, 8, 0).expect("seed 8 passes");
+        assert_ne!(first.fingerprint, other.fingerprint, "{scenario}");
+    }
+
     #[test]
     fn one_seed_gives_one_trace() {
-        for scenario in Scenario::CORES {
-            let first = run(scenario, 7, 0).expect("seed 7 passes");
-            let second = run(scenario, 7, 0).expect("seed 7 passes");
-            assert_eq!(first.fingerprint, second.fingerprint, "{scenario}");
-            let other = run(scenario, 8, 0).expect("seed 8 passes");
-            assert_ne!(first.fingerprint, other.fingerprint, "{scenario}");
-        }
+        Scenario::CORES.into_iter().filter(|it| *it != Scenario::Values).for_each(check_traces);
+    }
+
+    /// Its runs are the longest.
+    #[test]
+    fn one_seed_gives_one_trace_of_values() {
+        check_traces(Scenario::Values);
     }
 }

@@ -29,8 +29,11 @@ pub(crate) enum Words {
     /// They are always the same. Without any, the client only waits.
     Known(Vec<u8>),
     /// They are made of the answer before.
-    Reply(Box<dyn Fn(&[u8]) -> Vec<u8>>),
+    Reply(Retort),
 }
+
+/// Makes words of an answer.
+type Retort = Box<dyn Fn(&[u8]) -> Vec<u8>>;
 
 impl From<Vec<u8>> for Words {
     fn from(words: Vec<u8>) -> Self {
