@@ -16,7 +16,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use crate::delivery::core::Core;
 use crate::delivery::event::{Action, CoreStatus, Event, Sending, TICK_MS};
 use crate::mailbox::{Handed, ShardMessage, ShardSender};
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 use crate::peers::{PeerEvent, Peers};
 use crate::protocol::backend::EventBatch;
 use crate::protocol::ids::Incarnation;
@@ -301,8 +301,8 @@ impl Engine {
     /// Tells the node how much memory the cores use, and the cores how much they may use.
     fn weigh(&mut self) {
         let usage = self.core.usage();
-        self.memory.set(Part::Held, usage.held);
-        self.memory.set(Part::Waiting, usage.waiting);
+        self.memory.set(MemoryPart::Held, usage.held);
+        self.memory.set(MemoryPart::Waiting, usage.waiting);
         self.memory.set_room(usage.room);
         self.core.set_room(self.memory.room_to_keep());
     }

@@ -97,7 +97,7 @@ mod tests {
     use futures_util::stream::{self, Stream};
 
     use super::*;
-    use crate::memory::{Memory, Part};
+    use crate::memory::{Memory, MemoryPart};
 
     /// A client that sends a part of so many bytes each second, without end.
     fn parts(bytes: usize) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
@@ -134,12 +134,12 @@ mod tests {
             read(long(), 1 << 20, memory.arriving())
         );
         let first = first.or(second).expect("there is room for one of them");
-        assert!((900_000..=1 << 20).contains(&memory.used_by(Part::Arriving)));
+        assert!((900_000..=1 << 20).contains(&memory.used_by(MemoryPart::Arriving)));
         assert_eq!(read(long(), 1 << 20, memory.arriving()).await, Err(UnreadBody::NoMemory));
         let short = Body::from_stream(parts(30_000).take(1));
         assert!(read(short, 1 << 20, memory.arriving()).await.is_ok(), "nobody is kept out");
         drop(first);
-        assert_eq!(memory.used_by(Part::Arriving), 0);
+        assert_eq!(memory.used_by(MemoryPart::Arriving), 0);
         let (beginning, is_whole) =
             read_most(long(), 500_000, memory.arriving()).await.expect("room");
         assert_eq!((beginning.len(), is_whole), (600_000, false));

@@ -12,7 +12,7 @@ pub use orbweb_cores::ownership::headroom::Headroom;
 orbweb_cores::named_enum! {
     /// A part of the node that takes memory.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum Part,
+    pub enum MemoryPart,
     /// The part as metrics and the log name it.
     word {
         /// Streams and records of users.
@@ -58,7 +58,7 @@ pub struct Memory(Arc<Budget>);
 #[derive(Debug)]
 struct Budget {
     max: u64,
-    used: [AtomicU64; Part::ALL.len()],
+    used: [AtomicU64; MemoryPart::ALL.len()],
     room: AtomicU8,
 }
 
@@ -80,12 +80,12 @@ impl Memory {
     }
 
     /// How many bytes a part takes.
-    pub fn used_by(&self, part: Part) -> u64 {
+    pub fn used_by(&self, part: MemoryPart) -> u64 {
         self.0.used[part as usize].load(Ordering::Relaxed)
     }
 
     /// Notes how many bytes a part takes.
-    pub fn set(&self, part: Part, bytes: u64) {
+    pub fn set(&self, part: MemoryPart, bytes: u64) {
         self.0.used[part as usize].store(bytes, Ordering::Relaxed);
     }
 
@@ -111,52 +111,53 @@ impl Memory {
 
     /// Whether so many more bytes may wait for clients to read them.
     pub fn has_room(&self, bytes: usize) -> bool {
-        self.used_by(Part::Unsent).saturating_add(bytes as u64) <= self.room_of(Part::Unsent)
+        self.used_by(MemoryPart::Unsent).saturating_add(bytes as u64)
+            <= self.room_of(MemoryPart::Unsent)
     }
 
     /// A meter for the bytes that clients of one thread haven't read yet.
     pub fn unsent(&self) -> Meter {
-        Meter { memory: self.clone(), part: Part::Unsent, bytes: 0, told: 0 }
+        Meter { memory: self.clone(), part: MemoryPart::Unsent, bytes: 0, told: 0 }
     }
 
     /// A meter for the bytes of messages and requests whose end hasn't come yet. Take them by [`Meter::try_add`].
     pub fn arriving(&self) -> Meter {
-        Meter { memory: self.clone(), part: Part::Arriving, bytes: 0, told: 0 }
+        Meter { memory: self.clone(), part: MemoryPart::Arriving, bytes: 0, told: 0 }
     }
 
     /// Makes bytes that count as unsent as long as anybody holds them.
     pub fn counted(&self, mut bytes: Vec<u8>) -> Bytes {
         bytes.shrink_to_fit();
-        self.taken_by(Part::Unsent, bytes.len()).hold(bytes)
+        self.taken_by(MemoryPart::Unsent, bytes.len()).hold(bytes)
     }
 
     /// Bytes that a part may take.
-    fn room_of(&self, part: Part) -> u64 {
+    fn room_of(&self, part: MemoryPart) -> u64 {
         match part {
-            Part::Held | Part::Waiting => self.room_to_keep(),
-            Part::Unsent => self.share(UNSENT_SHARE),
-            Part::Arriving => self.share(ARRIVING_SHARE),
-            Part::Strangers | Part::Messages => self.share(MESSAGES_SHARE),
-            Part::Clients => self.room_for_clients(),
-            Part::Process => self.max(),
+            MemoryPart::Held | MemoryPart::Waiting => self.room_to_keep(),
+            MemoryPart::Unsent => self.share(UNSENT_SHARE),
+            MemoryPart::Arriving => self.share(ARRIVING_SHARE),
+            MemoryPart::Strangers | MemoryPart::Messages => self.share(MESSAGES_SHARE),
+            MemoryPart::Clients => self.room_for_clients(),
+            MemoryPart::Process => self.max(),
         }
     }
 
     /// Bytes that clients may have the node keep. Connections and data that are there already leave less.
     fn room_for_clients(&self) -> u64 {
-        let sum = |parts: &[Part]| parts.iter().map(|part| self.used_by(*part)).sum::<u64>();
+        let sum = |parts: &[MemoryPart]| parts.iter().map(|part| self.used_by(*part)).sum::<u64>();
         let left = |sixteenths: u64, used: u64| (self.max() / 16 * sixteenths).saturating_sub(used);
-        let data = sum(&[Part::Held, Part::Waiting, Part::Process]);
-        left(PROCESS_SHARE, self.used_by(Part::Process)).min(left(FULL_SHARE, data))
+        let data = sum(&[MemoryPart::Held, MemoryPart::Waiting, MemoryPart::Process]);
+        left(PROCESS_SHARE, self.used_by(MemoryPart::Process)).min(left(FULL_SHARE, data))
     }
 
     /// Whether clients may have the node keep so many more bytes.
     pub fn has_room_for_client(&self, bytes: usize) -> bool {
-        self.used_by(Part::Clients).saturating_add(bytes as u64) <= self.room_for_clients()
+        self.used_by(MemoryPart::Clients).saturating_add(bytes as u64) <= self.room_for_clients()
     }
 
     /// A meter for a part.
-    pub fn meter(&self, part: Part) -> Meter {
+    pub fn meter(&self, part: MemoryPart) -> Meter {
         Meter { memory: self.clone(), part, bytes: 0, told: 0 }
     }
 
@@ -168,11 +169,11 @@ impl Memory {
 
     /// Counts as many bytes that a client has the node keep, until the meter is dropped.
     pub fn taken(&self, bytes: usize) -> Meter {
-        self.taken_by(Part::Clients, bytes)
+        self.taken_by(MemoryPart::Clients, bytes)
     }
 
     /// The budget learns of them at once, because many small meters may each have less than a step.
-    fn taken_by(&self, part: Part, bytes: usize) -> Meter {
+    fn taken_by(&self, part: MemoryPart, bytes: usize) -> Meter {
         let mut meter = self.meter(part);
         meter.bytes = bytes as u64;
         meter.tell(0);
@@ -180,7 +181,7 @@ impl Memory {
     }
 
     fn share(&self, sixteenths: u64) -> u64 {
-        let process = self.used_by(Part::Process) + self.used_by(Part::Clients);
+        let process = self.used_by(MemoryPart::Process) + self.used_by(MemoryPart::Clients);
         self.max().saturating_sub(process) / 16 * sixteenths
     }
 }
@@ -202,7 +203,7 @@ const STEP: u64 = 64 * 1024;
 #[derive(Debug)]
 pub struct Meter {
     memory: Memory,
-    part: Part,
+    part: MemoryPart,
     bytes: u64,
     told: u64,
 }
@@ -241,16 +242,16 @@ impl Meter {
 
     /// Makes bytes that this meter counts as long as anybody holds them.
     pub fn hold(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        struct Counted<B> {
+        struct MeteredBytes<B> {
             bytes: B,
             _meter: Meter,
         }
-        impl<B: AsRef<[u8]>> AsRef<[u8]> for Counted<B> {
+        impl<B: AsRef<[u8]>> AsRef<[u8]> for MeteredBytes<B> {
             fn as_ref(&self) -> &[u8] {
                 self.bytes.as_ref()
             }
         }
-        Bytes::from_owner(Counted { bytes, _meter: self })
+        Bytes::from_owner(MeteredBytes { bytes, _meter: self })
     }
 
     /// Whether this meter has no more than one of so many equal parts of the share.
@@ -289,10 +290,10 @@ mod tests {
     #[test]
     fn each_part_has_a_share_of_what_the_process_leaves() {
         let memory = Memory::new(17 << 20);
-        memory.set(Part::Process, 1 << 20);
+        memory.set(MemoryPart::Process, 1 << 20);
         assert_eq!(memory.room_to_keep(), 10 << 20);
         assert!(memory.has_room(2 << 20) && !memory.has_room((2 << 20) + 1));
-        memory.set(Part::Process, 20 << 20);
+        memory.set(MemoryPart::Process, 20 << 20);
         assert!(!memory.has_room(1), "the process alone takes more than it may");
     }
 
@@ -301,16 +302,16 @@ mod tests {
         let memory = Memory::new(1 << 30);
         let (mut one, mut other) = (memory.unsent(), memory.unsent());
         one.add(1_000);
-        assert_eq!((one.bytes(), memory.used_by(Part::Unsent)), (1_000, 0));
+        assert_eq!((one.bytes(), memory.used_by(MemoryPart::Unsent)), (1_000, 0));
         one.add(100_000);
         other.add(200_000);
-        assert_eq!(memory.used_by(Part::Unsent), 301_000);
+        assert_eq!(memory.used_by(MemoryPart::Unsent), 301_000);
         other.sub(150_000);
-        assert_eq!(memory.used_by(Part::Unsent), 151_000);
+        assert_eq!(memory.used_by(MemoryPart::Unsent), 151_000);
         drop(one);
-        assert_eq!(memory.used_by(Part::Unsent), 50_000);
+        assert_eq!(memory.used_by(MemoryPart::Unsent), 50_000);
         drop(other);
-        assert_eq!(memory.used_by(Part::Unsent), 0);
+        assert_eq!(memory.used_by(MemoryPart::Unsent), 0);
     }
 
     #[test]
@@ -318,7 +319,7 @@ mod tests {
         let memory = Memory::new(16 << 20);
         let mut meters: Vec<_> = (0..2_000).map(|_| memory.arriving()).collect();
         let taken = meters.iter_mut().map(|meter| meter.try_add(1 << 10)).filter(|taken| *taken);
-        assert_eq!((taken.count(), memory.used_by(Part::Arriving)), (1 << 10, 1 << 20));
+        assert_eq!((taken.count(), memory.used_by(MemoryPart::Arriving)), (1 << 10, 1 << 20));
         meters[0].sub(1 << 10);
         drop(meters.split_off(1));
         assert!(meters[0].try_add(1 << 20) && !meters[0].try_add(1));
@@ -328,7 +329,7 @@ mod tests {
     fn a_node_without_a_bound_has_room() {
         let memory = Memory::default();
         assert!(memory.arriving().try_add(1 << 40));
-        memory.set(Part::Held, 1 << 50);
+        memory.set(MemoryPart::Held, 1 << 50);
         assert!(memory.has_room(1 << 50));
         assert_eq!(Headroom::Enough.after(1 << 50, memory.room_to_keep()), Headroom::Enough);
     }

@@ -80,7 +80,7 @@ orbweb_cores::named_enum! {
 
 /// A span that has ended. Times are in microseconds of the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Span {
+pub struct TraceSpan {
     /// Its place.
     pub context: TraceContext,
     /// The span that it belongs to, in the same trace; 0 = none.
@@ -107,7 +107,7 @@ struct Active {
     slots: u16,
     one_in: u32,
     wall: WallClock,
-    spans: mpsc::Sender<Span>,
+    spans: mpsc::Sender<TraceSpan>,
     lost: Lost,
 }
 
@@ -118,7 +118,7 @@ pub type Lost = Arc<AtomicU64>;
 #[derive(Debug)]
 pub struct OpenSpan {
     to: Arc<Active>,
-    span: Span,
+    span: TraceSpan,
 }
 
 impl Tracer {
@@ -128,7 +128,7 @@ impl Tracer {
         one_in: u32,
         (me, slots): (Incarnation, u16),
         wall: WallClock,
-    ) -> (Self, mpsc::Receiver<Span>) {
+    ) -> (Self, mpsc::Receiver<TraceSpan>) {
         let (spans, to_collector) = mpsc::channel(SPANS_MAX);
         (
             Self(Some(Arc::new(Active { me, slots, one_in, wall, spans, lost: Lost::default() }))),
@@ -184,7 +184,8 @@ impl Active {
         let context =
             TraceContext { trace, span: rand::random_range(1..=u64::MAX), recorded: true };
         let (begun_us, channel) = (self.now_us(), channel.clone());
-        let span = Span { context, parent, part, channel, begun_us, ended_us: 0, failed: false };
+        let span =
+            TraceSpan { context, parent, part, channel, begun_us, ended_us: 0, failed: false };
         Box::new(OpenSpan { to: self.clone(), span })
     }
 

@@ -7,7 +7,7 @@ use orbweb::delivery::core::{Core, Settings};
 use orbweb::delivery::event::{
     Action, Ask, DeliveryBody, Event, Recover, Reply, Request, RequestId, Sending, ShardId, TICK_MS,
 };
-use orbweb::delivery::operations::{Destination, Operations, Part};
+use orbweb::delivery::operations::{Destination, Operations, OperationsToSend};
 use orbweb::ownership::attendance::Sessions;
 use orbweb::ownership::holding::COPY_BYTES;
 use orbweb::ownership::outlook::Outlook;
@@ -214,7 +214,7 @@ fn everything_is_sent_again_once_at_a_time() {
     let body = Body::Publish { message: Arc::default(), key: None };
     let to = Destination { slot, channel: news(), options: OPTIONS };
     operations.try_push(request, to, body, Millis(0)).expect("room");
-    operations.send(slot, Part::From(0), Epoch::NONE, owner, Millis(0));
+    operations.send(slot, OperationsToSend::From(0), Epoch::NONE, owner, Millis(0));
     assert!(operations.rewind(slot, 1, owner, Millis(10)));
     assert!(!operations.rewind(slot, 1, owner, Millis(11)), "it is on its way");
     assert!(operations.rewind(slot, 1, owner, Millis(5_000)), "it may be lost");

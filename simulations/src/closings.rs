@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use orbweb::gatewayworker::Node;
-use orbweb::gatewayworker::keeping::{Known, Step};
+use orbweb::gatewayworker::ServingNode;
+use orbweb::gatewayworker::keeping::{KeeperStep, KeptClient};
 use orbweb::protocol::ids::Incarnation;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -70,7 +70,7 @@ impl Plan {
 /// The changes that a node sees in another one.
 #[derive(Clone, Copy, Debug)]
 enum Sight {
-    Here(Node),
+    Here(ServingNode),
     Missing,
     /// Missing, and its process is known to be gone.
     Dead,
@@ -274,8 +274,8 @@ impl Closings {
         let Some(process) = self.processes.get_mut(&id) else { return Ok(()) };
         for (dead, step) in process.keeper.look(&process.view, id, at) {
             match step {
-                Step::Wait => {}
-                Step::Ask(nodes, turn) => {
+                KeeperStep::Wait => {}
+                KeeperStep::Ask(nodes, turn) => {
                     for node in nodes {
                         let number = self.send(id, node, Content::Died(dead, turn));
                         if let Some(process) = self.processes.get_mut(&id) {
@@ -283,7 +283,7 @@ impl Closings {
                         }
                     }
                 }
-                Step::Tell(_, clients) => {
+                KeeperStep::Tell(_, clients) => {
                     self.tell(format_args!(
                         "{id:?} tells of {} clients of {dead:?}",
                         clients.len()
@@ -307,7 +307,7 @@ impl Closings {
         let changed = match draw {
             0..3 if !*leaves => {
                 let from = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5).into();
-                let known = Known { client: number, port: 8282, from, session: "".into() };
+                let known = KeptClient { client: number, port: 8282, from, session: "".into() };
                 clients.insert(number, known);
                 self.checker.come(number, id, now);
                 number

@@ -31,7 +31,7 @@ const LOGIN_BYTES_MAX: usize = 4096;
 /// The address of the person who asks, as trusted proxies name it. The composition root adds it to the requests for
 /// these routes.
 #[derive(Clone, Copy, Debug)]
-pub struct Caller(pub IpAddr);
+pub struct CallerAddress(pub IpAddr);
 
 /// The routes of the page. They belong where the server API is.
 pub fn page_router(api: Arc<Api>) -> Router {
@@ -63,7 +63,8 @@ async fn back() -> Response {
 
 /// Takes the form: `key=KEY`.
 async fn login(State(api): State<Arc<Api>>, request: Request) -> Response {
-    let from = request.extensions().get().map_or(Ipv4Addr::UNSPECIFIED.into(), |Caller(ip)| *ip);
+    let from =
+        request.extensions().get().map_or(Ipv4Addr::UNSPECIFIED.into(), |CallerAddress(ip)| *ip);
     if !api.attempts.take(from) {
         return page::login(StatusCode::TOO_MANY_REQUESTS, page::TOO_MANY);
     }

@@ -18,7 +18,7 @@ use super::results::{
 };
 use crate::config::Namespace;
 use crate::delivery::event::{Ask, History, Reply};
-use crate::delivery::shared::{Reader, Shared};
+use crate::delivery::shared::{AnswerEncoding, Shared};
 use crate::ownership::stream::READ_LEN_MAX;
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
@@ -276,7 +276,7 @@ impl Api {
             return Err(ApiError::Refused(ErrorCode::NoMemory));
         }
         let counted = || self.memory.counted(encode());
-        Ok(Encoded(answer.encoded(Reader::Caller, counted)))
+        Ok(Encoded(answer.encoded(AnswerEncoding::Caller, counted)))
     }
 }
 

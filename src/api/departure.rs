@@ -67,7 +67,7 @@ struct Calls {
 }
 
 /// Counts a call as long as it lives.
-pub(super) struct Counted<'a>(&'a Departure, fn(&mut Calls) -> &mut u32);
+pub(super) struct CountedCall<'a>(&'a Departure, fn(&mut Calls) -> &mut u32);
 
 impl Departure {
     /// How far the node has come.
@@ -127,18 +127,18 @@ impl Departure {
     }
 
     /// Begins a call that may change something. `None` if the node takes no more of them.
-    pub(super) fn begin(&self) -> Option<Counted<'_>> {
+    pub(super) fn begin(&self) -> Option<CountedCall<'_>> {
         let call = self.count(|calls| &mut calls.all);
         (self.stage() != DepartureStage::Closed).then_some(call)
     }
 
-    fn count(&self, which: fn(&mut Calls) -> &mut u32) -> Counted<'_> {
+    fn count(&self, which: fn(&mut Calls) -> &mut u32) -> CountedCall<'_> {
         self.calls.send_modify(|calls| *which(calls) += 1);
-        Counted(self, which)
+        CountedCall(self, which)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for CountedCall<'_> {
     fn drop(&mut self) {
         self.0.calls.send_modify(|calls| *self.1(calls) -= 1);
     }

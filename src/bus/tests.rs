@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::inbox::WAITING_BYTES_MAX;
 use super::*;
-use crate::memory::Part;
+use crate::memory::MemoryPart;
 use crate::protocol::ids::Incarnation;
 
 const SPACE: BusSpace = BusSpace::Redis;
@@ -101,7 +101,7 @@ fn subscriptions_take_memory_until_it_is_used_up_and_give_it_back() {
     assert!(subscriber.count(SPACE, TopicKind::Name) > 1_000);
     drop(subscriber);
     assert_eq!(bus.names(SPACE, None), Vec::<Bytes>::new());
-    assert!(memory.used_by(Part::Clients) < 64 << 10);
+    assert!(memory.used_by(MemoryPart::Clients) < 64 << 10);
 }
 
 #[tokio::test]
@@ -118,7 +118,7 @@ async fn a_slow_subscriber_is_cut_off_and_the_others_go_on() {
         }
         assert_eq!(slow.take(&mut Vec::new()), Err(CutOff::Slow));
         assert_eq!(slow.cut_off().await, CutOff::Slow);
-        assert_eq!(memory.used_by(Part::Unsent), 0);
+        assert_eq!(memory.used_by(MemoryPart::Unsent), 0);
     }
 }
 

@@ -169,7 +169,7 @@ fn take(rest: &mut &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Part;
+    use crate::memory::MemoryPart;
 
     fn position(owner: u128, offset: u64) -> Position {
         let epoch = Epoch { term: 300, owner: Incarnation(owner) };
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(back.place(&channel(7)), Some(position(1 << 100, u64::MAX)));
         assert_eq!(back.place(&channel(99)), Some(position(0, 99)));
         assert_eq!(back.place(&channel(100)), None, "it can't be continued");
-        assert_eq!(memory.used_by(Part::Clients), 100 * PLACE_BYTES as u64);
+        assert_eq!(memory.used_by(MemoryPart::Clients), 100 * PLACE_BYTES as u64);
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub use http::ClientAddress;
 pub use laggards::{LAGGARDS_MAX, Laggard, Search};
 pub use limits::{Allowance, Meters, Over, Quotas, network};
 pub use moves::Moves;
-pub use post::{Courier, Letter, Letterbox, Receipt};
+pub use post::{Courier, Letterbox, PostedCommands, Receipt};
 pub use reads::ANSWER_BYTES_MAX;
 pub use refusals::{Cause, Incident, Line, Minute, Refusals, excerpt};
 pub use rules::{

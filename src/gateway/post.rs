@@ -30,7 +30,7 @@ const DATA_TAG: u8 = 3 << 3 | 2;
 
 /// Commands for a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Letter {
+pub struct PostedCommands {
     /// The connection.
     pub client: ClientId,
     /// The secret that its connect reply told the client. Its last 16 bits name the shard.
@@ -44,7 +44,7 @@ pub struct Letter {
 pub type Receipt = Box<dyn FnOnce(bool) + Send>;
 
 /// Takes letters for the connections of a node.
-pub type Letterbox = Arc<dyn Fn(Letter, Receipt) + Send + Sync>;
+pub type Letterbox = Arc<dyn Fn(PostedCommands, Receipt) + Send + Sync>;
 
 /// Brings letters to other nodes.
 #[async_trait]
@@ -52,7 +52,7 @@ pub trait Courier: Send + Sync {
     /// This node. Connect replies name it, so that letters find their way back.
     fn here(&self) -> Incarnation;
     /// Returns whether the connection took the commands; `None` if the node didn't answer in time.
-    async fn carry(&self, to: Incarnation, letter: Letter) -> Option<bool>;
+    async fn carry(&self, to: Incarnation, letter: PostedCommands) -> Option<bool>;
 }
 
 /// The address of a connection for commands by post. A connect reply tells it, and the client repeats it in each
@@ -61,7 +61,7 @@ pub trait Courier: Send + Sync {
 pub(super) struct Address {
     /// Node and connection.
     pub(super) node: String,
-    /// See [`Letter::session`].
+    /// See [`PostedCommands::session`].
     pub(super) session: ClientId,
 }
 
@@ -164,7 +164,7 @@ async fn deliver<L: Listener>(
     let gone = || refused(StatusCode::NOT_FOUND, "this connection is gone: connect again");
     let (node, client) = place(&node).ok_or_else(gone)?;
     let session = session.parse().map_err(|_| gone())?;
-    let letter = Letter { client, session, commands };
+    let letter = PostedCommands { client, session, commands };
     let taken = match node == door.courier.here() {
         true => {
             let (receipt, taken) = oneshot::channel();

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::delivery::event::Reply as CoreReply;
+use crate::delivery::event::Reply;
 use crate::protocol::client::command::{Command, Method};
-use crate::protocol::client::{Reply, Unread};
+use crate::protocol::client::{ClientReply, Unread};
 use crate::protocol::codes::{Disconnect, ErrorCode};
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::ClientInfo;
@@ -260,7 +260,7 @@ impl Session {
             Method::Refresh(request) => self.refresh(id, &request, scene, effects),
             Method::SubRefresh(request) => self.sub_refresh(id, &request, scene, effects),
             Method::Ping => {
-                effects.reply(id, &Reply::Ping);
+                effects.reply(id, &ClientReply::Ping);
                 Ok(())
             }
             Method::Send(_) => self.send(scene, effects),
@@ -279,7 +279,7 @@ impl Session {
     pub(super) fn handle_reply(
         &mut self,
         expects: Expects,
-        reply: CoreReply,
+        reply: Reply,
         scene: Scene<'_>,
         effects: &mut Effects,
     ) {
@@ -306,17 +306,17 @@ impl Session {
 
 /// Says that nothing was recovered if the client has missed more than it may recover. While too much waits for slow
 /// clients, those that have missed something must try again.
-fn bounded(reply: CoreReply, scene: Scene<'_>) -> CoreReply {
+fn bounded(reply: Reply, scene: Scene<'_>) -> Reply {
     let most = scene.rules.bounds.recovery_max as usize;
     match reply {
-        CoreReply::Subscribed(missed) if missed.publications.len() > most => {
+        Reply::Subscribed(missed) if missed.publications.len() > most => {
             let (recovered, publications) = (false, Vec::new());
-            CoreReply::Subscribed(Subscribed { recovered, publications, ..missed })
+            Reply::Subscribed(Subscribed { recovered, publications, ..missed })
         }
-        CoreReply::Subscribed(missed)
+        Reply::Subscribed(missed)
             if !missed.publications.is_empty() && !scene.rules.memory.has_room(0) =>
         {
-            CoreReply::Failed(ErrorCode::NoMemory)
+            Reply::Failed(ErrorCode::NoMemory)
         }
         reply => reply,
     }

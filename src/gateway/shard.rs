@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::time::MissedTickBehavior;
 
-use crate::delivery::event::{Ask, Reply as CoreReply, ShardId};
+use crate::delivery::event::{Ask, Reply, ShardId};
 use crate::mailbox::ShardMessage;
 use crate::protocol::channel::ChannelOptions;
 use crate::protocol::codes::Disconnect;
@@ -201,7 +201,7 @@ impl<S: Socket> Shard<S> {
         self.write_batch();
     }
 
-    fn handle_reply(&mut self, number: u64, reply: CoreReply) {
+    fn handle_reply(&mut self, number: u64, reply: Reply) {
         let Some((key, mut expects)) = self.requests.expected.remove(&number) else {
             return self.handle_members(number, &reply);
         };
@@ -211,7 +211,7 @@ impl<S: Socket> Shard<S> {
         self.session(key, |session, scene, effects| {
             if let Expects::Publish { since_us, span, .. } = &mut expects {
                 took = Some(scene.unix_us.saturating_sub(*since_us));
-                let failed = matches!(reply, CoreReply::Failed(_));
+                let failed = matches!(reply, Reply::Failed(_));
                 span.take().into_iter().for_each(|span| span.end(failed));
             }
             session.handle_reply(expects, reply, scene, effects);

@@ -3,7 +3,7 @@
 //! one. When a share is used up, the connection whose message began first must go: honest clients need a moment only.
 use std::collections::{BTreeMap, HashMap};
 
-use crate::memory::{Memory, Meter, Part};
+use crate::memory::{Memory, MemoryPart, Meter};
 
 use super::connection::ConnectionKey;
 
@@ -38,7 +38,7 @@ struct UnfinishedQueue {
 }
 
 impl UnfinishedQueue {
-    fn new(memory: &Memory, part: Part) -> Self {
+    fn new(memory: &Memory, part: MemoryPart) -> Self {
         Self { meter: memory.meter(part), keys: BTreeMap::new() }
     }
 
@@ -53,7 +53,7 @@ impl UnfinishedQueue {
 
 impl Unfinished {
     pub(super) fn new(memory: &Memory, shards: usize) -> Self {
-        let (strangers, known) = (Part::Strangers, Part::Messages);
+        let (strangers, known) = (MemoryPart::Strangers, MemoryPart::Messages);
         Self {
             entries: HashMap::new(),
             number: 0,
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(unfinished.excess(), Some(key(1)));
         unfinished.note(key(1), false, 0, false);
         assert_eq!(unfinished.excess(), None);
-        assert_eq!(memory.used_by(Part::Strangers), 1_000_000);
+        assert_eq!(memory.used_by(MemoryPart::Strangers), 1_000_000);
     }
 
     #[test]
@@ -143,7 +143,10 @@ mod tests {
         unfinished.note(key(0), true, 1_000, true);
         assert_eq!(unfinished.excess(), None);
         note(&mut unfinished, 0..40, false, 0);
-        assert_eq!((memory.used_by(Part::Strangers), memory.used_by(Part::Messages)), (0, 0));
+        assert_eq!(
+            (memory.used_by(MemoryPart::Strangers), memory.used_by(MemoryPart::Messages)),
+            (0, 0)
+        );
     }
 
     #[test]
@@ -160,6 +163,6 @@ mod tests {
         let memory = Memory::new(1 << 20);
         let mut unfinished = Unfinished::new(&memory, 1);
         note(&mut unfinished, 0..10_000, false, SHORT_BYTES);
-        assert_eq!((unfinished.excess(), memory.used_by(Part::Strangers)), (None, 0));
+        assert_eq!((unfinished.excess(), memory.used_by(MemoryPart::Strangers)), (None, 0));
     }
 }

@@ -72,7 +72,7 @@ impl Unsent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Part;
+    use crate::memory::MemoryPart;
 
     #[test]
     fn a_frame_counts_once_until_the_last_client_has_it() {
@@ -83,13 +83,13 @@ mod tests {
         unsent.hold(&one);
         unsent.hold(&other);
         unsent.hold(&Bytes::from(vec![0; 1_000]));
-        assert_eq!(memory.used_by(Part::Unsent), 100_000);
+        assert_eq!(memory.used_by(MemoryPart::Unsent), 100_000);
         drop((frame, one));
         unsent.let_go();
         assert_eq!(unsent.meter.bytes(), 100_000, "the rest of a begun frame keeps all of it");
         drop(other);
         unsent.let_go();
-        assert_eq!((unsent.meter.bytes(), memory.used_by(Part::Unsent)), (0, 0));
+        assert_eq!((unsent.meter.bytes(), memory.used_by(MemoryPart::Unsent)), (0, 0));
     }
 
     #[test]
@@ -98,8 +98,8 @@ mod tests {
         let answer = memory.counted(vec![7; 200_000]);
         let copies = vec![answer.clone(); 100];
         drop(answer);
-        assert_eq!((&copies[99][..2], memory.used_by(Part::Unsent)), (&[7, 7][..], 200_000));
+        assert_eq!((&copies[99][..2], memory.used_by(MemoryPart::Unsent)), (&[7, 7][..], 200_000));
         drop(copies);
-        assert_eq!(memory.used_by(Part::Unsent), 0);
+        assert_eq!(memory.used_by(MemoryPart::Unsent), 0);
     }
 }

@@ -50,12 +50,12 @@ async fn stay(register: SocketAddr, line: &[u8]) -> io::Result<std::convert::Inf
 
 fn line(node: SocketAddrV4, secret: &str) -> Vec<u8> {
     #[derive(Serialize)]
-    struct Line<'a> {
+    struct Announcement<'a> {
         event: &'static str,
         address: SocketAddrV4,
         secret_key: &'a str,
     }
-    let line = Line { event: "gateway_connect", address: node, secret_key: secret };
+    let line = Announcement { event: "gateway_connect", address: node, secret_key: secret };
     let mut line = serde_json::to_vec(&line).expect("text and an address");
     line.push(b'\n');
     line

@@ -34,7 +34,7 @@ pub(super) type Numbers = SmallVec<[u32; 4]>;
 
 /// A change that doesn't take place. The log tells it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub(super) enum Refusal {
+pub(super) enum RefusedChange {
     #[error("a user or group has an empty name, or the name 0")]
     NoName,
     #[error("a user or group has a name of {0} bytes: at most {NAME_BYTES_MAX} are allowed")]
@@ -48,7 +48,7 @@ pub(super) enum Refusal {
 }
 
 #[derive(Debug, Default)]
-struct Client {
+struct ListedClient {
     user: Option<Name>,
     groups: BTreeSet<Name>,
     /// A serialized array; empty = none yet.
@@ -58,7 +58,7 @@ struct Client {
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    clients: BTreeMap<u32, Client>,
+    clients: BTreeMap<u32, ListedClient>,
     /// The clients of each user.
     users: Index,
     /// The members of each group.
@@ -68,12 +68,12 @@ pub(super) struct Directory {
 impl Directory {
     /// Adds a client with a number that no other has.
     pub(super) fn add(&mut self, client: u32) {
-        self.clients.insert(client, Client::default());
+        self.clients.insert(client, ListedClient::default());
     }
 
     /// Forgets a client, and returns its last session.
     pub(super) fn remove(&mut self, client: u32) -> Option<Box<[u8]>> {
-        let Client { user, groups, session } = self.clients.remove(&client)?;
+        let ListedClient { user, groups, session } = self.clients.remove(&client)?;
         if let Some(user) = user {
             self.users.remove(&user, client);
         }
@@ -125,7 +125,11 @@ impl Directory {
     }
 
     /// Changes a client. Nothing happens if it isn't there: it may have gone meanwhile.
-    pub(super) fn change(&mut self, number: u32, change: ClientChange<'_>) -> Result<(), Refusal> {
+    pub(super) fn change(
+        &mut self,
+        number: u32,
+        change: ClientChange<'_>,
+    ) -> Result<(), RefusedChange> {
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
         match change {
             ClientChange::BindUser(user) => {
@@ -146,7 +150,7 @@ impl Directory {
             ClientChange::Join(group) => {
                 let group = name(group)?;
                 if client.groups.len() >= GROUPS_MAX && !client.groups.contains(&group) {
-                    return Err(Refusal::Groups);
+                    return Err(RefusedChange::Groups);
                 }
                 let group = self.groups.shared(group);
                 client.groups.insert(group.clone());
@@ -203,17 +207,17 @@ impl Directory {
 }
 
 /// PHP takes "0" for empty, too.
-fn name(name: &[u8]) -> Result<Name, Refusal> {
+fn name(name: &[u8]) -> Result<Name, RefusedChange> {
     match name {
-        b"" | b"0" => Err(Refusal::NoName),
-        long if long.len() > NAME_BYTES_MAX => Err(Refusal::LongName(long.len())),
+        b"" | b"0" => Err(RefusedChange::NoName),
+        long if long.len() > NAME_BYTES_MAX => Err(RefusedChange::LongName(long.len())),
         name => Ok(name.into()),
     }
 }
 
-fn checked(session: &[u8]) -> Result<&[u8], Refusal> {
+fn checked(session: &[u8]) -> Result<&[u8], RefusedChange> {
     match session.len() {
         0..=SESSION_BYTES_MAX => Ok(session),
-        long => Err(Refusal::LongSession(long)),
+        long => Err(RefusedChange::LongSession(long)),
     }
 }

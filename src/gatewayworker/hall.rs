@@ -17,7 +17,7 @@ use super::bridge::Bridge;
 use super::directory::Directory;
 use super::register::Addresses;
 use super::siblings::Siblings;
-use super::{Mail, Settings};
+use super::{GatewayWorkerSettings, Mail};
 use crate::gateway::Turnstile;
 use crate::memory::Memory;
 use crate::protocol::ids::Incarnation;
@@ -45,7 +45,7 @@ pub(super) use bridge::hear_cores;
 pub use clients::CLIENT_UNSENT_MAX;
 use clients::Clients;
 pub(super) use hearing::{clients_are_gone, serve as serve_client};
-use keeping::{KeptClients, Reports};
+use keeping::{KeeperReports, KeptClients};
 pub(super) use keeping::{entrust, inherit, keeper_knows_all};
 use letters::Letters;
 pub use links::LINKS_MAX;
@@ -67,7 +67,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// See the module.
 pub(super) struct Hall {
-    settings: Settings,
+    settings: GatewayWorkerSettings,
     turnstile: Turnstile,
     directory: Directory,
     clients: Clients,
@@ -81,7 +81,7 @@ pub(super) struct Hall {
     /// Questions of workers here that siblings answer, too, and those of siblings.
     questions: OpenQuestions,
     /// Tells this node's keeper about its clients.
-    reports: Reports,
+    reports: KeeperReports,
     kept: KeptClients,
     /// Clients and events that wait for a worker.
     absence: Absence,
@@ -112,7 +112,7 @@ pub(super) enum End {
 
 impl Hall {
     pub(super) fn new(
-        settings: Settings,
+        settings: GatewayWorkerSettings,
         addresses: Addresses,
         turnstile: Turnstile,
         memory: Memory,
@@ -135,7 +135,7 @@ impl Hall {
             shortcuts: OpenShortcuts::default(),
             letters: Letters::new(mail),
             questions: OpenQuestions::default(),
-            reports: Reports::default(),
+            reports: KeeperReports::default(),
             kept: KeptClients::default(),
             absence: Absence::default(),
             relieved,

@@ -9,7 +9,7 @@ use httparse::{Header, Request, Status};
 use super::query::Parameters;
 use crate::gateway::TurnedAway;
 use crate::gateway::upgrade::{self, NoUpgrade};
-use crate::php::Writer;
+use crate::php::PhpWriter;
 
 /// Longest request; browsers send cookies.
 pub(super) const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -146,7 +146,7 @@ fn told(request: &Request<'_, '_>, headers: &HeaderMap, from: SocketAddr, port: 
         server.push((format!("HTTP_{name}"), values.join(&b',')));
     }
     let cookies = String::from_utf8_lossy(text("cookie"));
-    let mut writer = Writer::default();
+    let mut writer = PhpWriter::default();
     writer.array(["get", "server", "cookie"].into_iter(), |writer, part| {
         writer.text(part.as_bytes());
         match part {

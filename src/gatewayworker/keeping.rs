@@ -17,14 +17,14 @@ mod telling;
 #[cfg(test)]
 mod tests;
 
-pub use keeper::{Keeper, Step};
+pub use keeper::{Keeper, KeeperStep};
 pub use telling::Telling;
 
 /// The nodes that serve applications of GatewayWorker, as membership sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cluster {
     /// The live ones, this node included.
-    pub nodes: BTreeMap<Incarnation, Node>,
+    pub nodes: BTreeMap<Incarnation, ServingNode>,
     /// Those whose process is known to be gone.
     pub dead: BTreeSet<Incarnation>,
     /// The gateways in PHP that are registered at other nodes, as far as workers here can reach them.
@@ -35,7 +35,7 @@ pub struct Cluster {
 
 /// A node that serves applications of GatewayWorker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Node {
+pub struct ServingNode {
     /// The address at which workers reach it.
     pub address: SocketAddrV4,
     /// Whether it closes its clients by itself, because it leaves.
@@ -80,7 +80,7 @@ impl Cluster {
 
 /// A client as its node's keeper knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct KeptClient {
     /// Its number.
     pub client: u32,
     /// The port to which it connected.
@@ -91,7 +91,7 @@ pub struct Known {
     pub session: Bytes,
 }
 
-impl Known {
+impl KeptClient {
     pub(super) fn bytes(&self) -> usize {
         2 * size_of::<Self>() + self.session.len()
     }
@@ -117,5 +117,5 @@ pub struct Report {
     /// Clients that are gone.
     pub gone: Vec<u32>,
     /// Clients that have come, or have another session.
-    pub here: Vec<Known>,
+    pub here: Vec<KeptClient>,
 }

@@ -61,20 +61,20 @@ impl<'de> Deserialize<'de> for Named {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
-        enum Written<'a> {
+        enum WrittenName<'a> {
             Text(#[serde(borrow)] Cow<'a, str>),
             Number(serde_json::Number),
             Truth(bool),
             Nothing(()),
         }
-        Ok(Self(match Written::deserialize(deserializer)? {
-            Written::Text(text) => text.into_owned(),
-            Written::Number(number) => match number.as_f64() {
+        Ok(Self(match WrittenName::deserialize(deserializer)? {
+            WrittenName::Text(text) => text.into_owned(),
+            WrittenName::Number(number) => match number.as_f64() {
                 Some(fraction) if number.is_f64() => format!("{:.0}", fraction.trunc()),
                 _ => number.to_string(),
             },
-            Written::Truth(truth) => u8::from(truth).to_string(),
-            Written::Nothing(()) => String::new(),
+            WrittenName::Truth(truth) => u8::from(truth).to_string(),
+            WrittenName::Nothing(()) => String::new(),
         }))
     }
 }

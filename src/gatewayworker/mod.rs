@@ -63,7 +63,7 @@ use hall::{
 use register::Addresses;
 
 pub use hall::Pings;
-pub use keeping::{Cluster, Node};
+pub use keeping::{Cluster, ServingNode};
 pub use register::GATEWAYS_MAX;
 pub use strangers::{STRANGER_TIMEOUT, STRANGERS_MAX};
 
@@ -93,7 +93,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(250);
 
 /// The settings.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct GatewayWorkerSettings {
     /// The address at which PHP processes reach this node. It is a part of each client's id.
     pub node: SocketAddrV4,
     /// The port for clients.
@@ -110,7 +110,7 @@ pub struct Settings {
     pub linger: Duration,
 }
 
-impl Settings {
+impl GatewayWorkerSettings {
     /// A message as clients get it.
     fn frame(&self, message: &[u8]) -> Bytes {
         if self.binary { ws::binary(message) } else { ws::text(message) }
@@ -149,12 +149,12 @@ pub struct Parts {
 /// Serves in a thread of its own, until this is dropped.
 #[derive(Debug)]
 pub struct GatewayWorker {
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<ThreadOrder>,
     letters: mpsc::Sender<(Incarnation, Bytes)>,
 }
 
 /// An order of the node to the thread.
-enum Order {
+enum ThreadOrder {
     /// To close all clients within a time, and to tell when that is done.
     Drain(Duration, oneshot::Sender<()>),
     /// To go by other settings of groups.
@@ -172,7 +172,11 @@ pub type Mailbox = Arc<dyn Fn(Incarnation, Bytes) + Send + Sync>;
 
 impl GatewayWorker {
     /// Begins to serve.
-    pub fn start(settings: Settings, sockets: Sockets, parts: Parts) -> io::Result<Self> {
+    pub fn start(
+        settings: GatewayWorkerSettings,
+        sockets: Sockets,
+        parts: Parts,
+    ) -> io::Result<Self> {
         let (orders, asked) = mpsc::channel(ORDERS_MAX);
         let (letters, post) = mpsc::channel(LETTERS_MAX);
         let (built, begun) = sync_channel(1);
@@ -194,14 +198,14 @@ impl GatewayWorker {
     pub async fn drain(&self, over: Duration) {
         let (done, drained) = oneshot::channel();
         // Errors mean that the thread has ended, with all connections.
-        let _ended = self.orders.send(Order::Drain(over, done)).await;
+        let _ended = self.orders.send(ThreadOrder::Drain(over, done)).await;
         let _ended = drained.await;
     }
 
     /// Goes by other settings of the channels that are groups. Without effect if there were none at the start.
     pub async fn follow(&self, rooms: Rooms) {
         // An error means that the thread has ended.
-        let _ended = self.orders.send(Order::Follow(Box::new(rooms))).await;
+        let _ended = self.orders.send(ThreadOrder::Follow(Box::new(rooms))).await;
     }
 
     /// Takes letters of other nodes.
@@ -231,10 +235,10 @@ fn begin(sockets: Sockets, linger: Duration) -> io::Result<(LocalRuntime, [TcpLi
 }
 
 async fn serve(
-    settings: Settings,
+    settings: GatewayWorkerSettings,
     [clients, workers]: [TcpListener; 2],
     Parts { here, turnstile, memory, mail, mut cluster, gateways, mut shortcuts, way }: Parts,
-    (mut orders, mut post): (mpsc::Receiver<Order>, mpsc::Receiver<(Incarnation, Bytes)>),
+    (mut orders, mut post): (mpsc::Receiver<ThreadOrder>, mpsc::Receiver<(Incarnation, Bytes)>),
 ) {
     let looks = settings.pings.pause();
     for register in &settings.registers {
@@ -278,12 +282,12 @@ async fn serve(
             }),
             Some(shortcut) = shortcuts.recv() => serve_shortcut(&hall, shortcut),
             order = orders.recv() => match order {
-                Some(Order::Follow(rooms)) => {
+                Some(ThreadOrder::Follow(rooms)) => {
                     if let Some(bridge) = &mut hall.borrow_mut().bridge {
                         bridge.set_rooms(*rooms);
                     }
                 }
-                Some(Order::Drain(over, done)) => {
+                Some(ThreadOrder::Drain(over, done)) => {
                     accepts.abort();
                     tasks::here::errand("end of PHP clients", close_all(hall.clone(), over, done));
                 }

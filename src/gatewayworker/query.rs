@@ -1,7 +1,7 @@
 //! Parameters of a request as PHP sees them: `a[x][]=1` is an array within an array. Cookies are read in the same way.
 use percent_encoding::percent_decode;
 
-use crate::php::Writer;
+use crate::php::PhpWriter;
 
 /// Most parameters that are read. PHP has the same limit.
 const PARAMETERS_MAX: usize = 1000;
@@ -65,7 +65,7 @@ impl Parameters {
         }
     }
 
-    pub(super) fn write(&self, writer: &mut Writer) {
+    pub(super) fn write(&self, writer: &mut PhpWriter) {
         writer.array(self.entries.iter(), |writer, (key, entry)| {
             writer.key(key);
             match entry {
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str, separator: char) -> String {
-        let mut writer = Writer::default();
+        let mut writer = PhpWriter::default();
         Parameters::read(text, separator).write(&mut writer);
         String::from_utf8(writer.done()).expect("text")
     }

@@ -40,7 +40,7 @@ pub(super) enum LineError {
 }
 
 #[derive(Deserialize)]
-struct Written {
+struct RegisterJson {
     event: String,
     #[serde(default)]
     secret_key: String,
@@ -50,7 +50,7 @@ struct Written {
 
 impl RegisterLine {
     pub(super) fn read(line: &[u8], secret: &str) -> Result<Self, LineError> {
-        let written: Written =
+        let written: RegisterJson =
             serde_json::from_slice(line).map_err(|error| LineError::Json(error.to_string()))?;
         let allowed = is_secret(&written.secret_key, secret);
         match &*written.event {

@@ -90,14 +90,14 @@ pub(super) enum PhpQuestion<'a> {
 /// A question for some fields of some clients.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Select {
-    pub(super) fields: Values<Field>,
+    pub(super) fields: Values<SelectedField>,
     #[serde(rename = "where", default, deserialize_with = "condition")]
     pub(super) which: Option<Which>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Field {
+pub(super) enum SelectedField {
     Uid,
     Groups,
     Session,
@@ -117,13 +117,13 @@ pub(super) struct Which {
 fn condition<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Which>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Written {
+    enum WhichOrEmpty {
         Empty([(); 0]),
         Some(Which),
     }
     Ok(match Option::deserialize(deserializer)? {
-        None | Some(Written::Empty([])) => None,
-        Some(Written::Some(which)) => Some(which),
+        None | Some(WhichOrEmpty::Empty([])) => None,
+        Some(WhichOrEmpty::Some(which)) => Some(which),
     })
 }
 
@@ -200,11 +200,12 @@ struct Groups {
 fn to_all(command: u8, ext: &[u8]) -> Result<Recipients, Misfit> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
-    struct Limits {
+    struct BroadcastTargets {
         connections: Option<Values<u32>>,
         exclude: Values<u32>,
     }
-    let limits: Limits = if ext.is_empty() { Limits::default() } else { json(command, ext)? };
+    let limits: BroadcastTargets =
+        if ext.is_empty() { BroadcastTargets::default() } else { json(command, ext)? };
     Ok(match limits.connections {
         Some(Values(listed)) => Recipients::Listed(listed),
         None => Recipients::All { except: limits.exclude.0 },

@@ -47,7 +47,7 @@ impl Mail for Post {
     }
 }
 
-fn rig(change: impl FnOnce(&mut Settings)) -> Rig {
+fn rig(change: impl FnOnce(&mut GatewayWorkerSettings)) -> Rig {
     rig_at(HERE, Memory::new(1 << 30), &Network::default(), change)
 }
 
@@ -55,7 +55,7 @@ fn rig_at(
     here: Incarnation,
     memory: Memory,
     network: &Network,
-    change: impl FnOnce(&mut Settings),
+    change: impl FnOnce(&mut GatewayWorkerSettings),
 ) -> Rig {
     let joined = Cluster { joined: true, ..Cluster::default() };
     rig_in(joined, here, memory, network, change)
@@ -66,13 +66,13 @@ fn rig_in(
     here: Incarnation,
     memory: Memory,
     network: &Network,
-    change: impl FnOnce(&mut Settings),
+    change: impl FnOnce(&mut GatewayWorkerSettings),
 ) -> Rig {
     let listen = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let sockets = Sockets { clients: listen(), workers: listen() };
     let address = |socket: &TcpListener| socket.local_addr().expect("an address");
     let (clients, workers) = (address(&sockets.clients), address(&sockets.workers));
-    let mut settings = Settings {
+    let mut settings = GatewayWorkerSettings {
         node: SocketAddrV4::new(Ipv4Addr::LOCALHOST, workers.port()),
         port: clients.port(),
         secret: "s".to_owned(),
@@ -328,7 +328,7 @@ fn parts_of_messages_need_memory() {
     let _closed = browser.get_mut().write_all(&vec![0; 7 << 20]);
     assert_eq!(worker.event().0, 4);
     assert_eq!(Php::caller(&rig).ask(11, client, ""), "i:0;");
-    let used = memory.used_by(crate::memory::Part::Unsent);
+    let used = memory.used_by(crate::memory::MemoryPart::Unsent);
     assert!(used < 1 << 17, "{used} bytes are still counted");
 }
 
@@ -422,7 +422,7 @@ fn the_register_tells_all_addresses_at_once_and_at_each_change() {
     php.0.write_all(b"{\"event\":\"worker_connect\",\"secret_key\":\"s\"}\n").expect("written");
     line(&mut php, &format!("\"127.0.0.1:{own}\""));
     let other = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 9), 1);
-    let node = Node { address: other, leaves: false };
+    let node = ServingNode { address: other, leaves: false };
     let nodes = [(Incarnation(2), node)].into();
     rig.cluster.send_replace(Cluster { nodes, ..Cluster::default() });
     line(&mut php, &format!("\"127.0.0.1:{own}\",\"127.0.0.9:1\""));

@@ -13,7 +13,9 @@ use super::wiring::Ground;
 use crate::config::{self, Config};
 use crate::gateway::socket::Listener;
 use crate::gatewayworker::bridge::{Rooms, Way};
-use crate::gatewayworker::{Cluster, GatewayWorker, Node, Parts, Pings, Settings, Sockets};
+use crate::gatewayworker::{
+    Cluster, GatewayWorker, GatewayWorkerSettings, Parts, Pings, ServingNode, Sockets,
+};
 use crate::membership::snapshot::LiveMember;
 use crate::membership::{MemberState, Snapshot};
 use crate::peers::{Shortcut, WantedShortcuts};
@@ -26,7 +28,7 @@ const SHORTCUTS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct GatewayWorkerSetup {
     sockets: Sockets,
-    settings: Settings,
+    settings: GatewayWorkerSettings,
     /// The way to the cores, if groups are channels.
     way: Option<Way>,
     shortcuts: Shortcuts,
@@ -51,7 +53,7 @@ impl GatewayWorkerSetup {
             clients: bind("listen", clients)?,
             workers: bind("workers_listen", config.workers_listen)?,
         };
-        let settings = Settings {
+        let settings = GatewayWorkerSettings {
             node: told(config, sockets.workers.local_addr()?, mesh)?,
             port: sockets.clients.local_addr()?.port(),
             secret: config.secret.as_ref().map_or("", |secret| secret.expose()).to_owned(),
@@ -129,7 +131,7 @@ fn told(
 
 /// The list of a node without a mesh.
 fn alone(node: Incarnation, address: SocketAddrV4) -> Cluster {
-    let nodes = [(node, Node { address, leaves: false })].into();
+    let nodes = [(node, ServingNode { address, leaves: false })].into();
     Cluster { nodes, joined: true, ..Cluster::default() }
 }
 
@@ -198,7 +200,7 @@ fn cluster_of(snapshot: &Snapshot) -> Cluster {
     let reached = gateways(snapshot).filter(|it| !is_hidden(snapshot, it));
     let node = |member: &Arc<LiveMember>| {
         let leaves = member.facts.state == MemberState::Leaving;
-        Some((member.id.incarnation, Node { address: member.facts.gatewayworker?, leaves }))
+        Some((member.id.incarnation, ServingNode { address: member.facts.gatewayworker?, leaves }))
     };
     let is_up = snapshot.me().is_some_and(|me| me.facts.state >= MemberState::Up);
     Cluster {

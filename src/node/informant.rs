@@ -8,7 +8,7 @@ use super::neighbours::Neighbours;
 use crate::api::question::{ClusterQuestion, NodeKnowledge, SubscribedClient, UserIncident};
 use crate::api::{Departure, DepartureStage};
 use crate::gateway::{Attendance, GatewayStats};
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 use crate::ports::{PortProtocol, Ports};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::NodeName;
@@ -38,7 +38,7 @@ pub(super) struct Informant {
 impl Informant {
     /// Bytes that all parts of the node take.
     pub(super) fn memory_bytes(&self) -> u64 {
-        Part::ALL.iter().map(|part| self.memory.used_by(*part)).sum()
+        MemoryPart::ALL.iter().map(|part| self.memory.used_by(*part)).sum()
     }
 
     /// The connections of processes, by protocol.

@@ -21,7 +21,7 @@ use crate::delivery::event::CoreStatus;
 use crate::gateway::GatewayStats;
 use crate::latency;
 use crate::log;
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 use crate::ownership::outlook::Outlook;
 use crate::ownership::serving::Serving;
 use crate::peers::Peers;
@@ -96,7 +96,7 @@ impl NodeMetrics {
         add("request", "parked", true, cores.parked);
         add("hub", "channels", true, cores.channels);
         add("memory", "max", true, self.memory.max());
-        for part in Part::ALL {
+        for part in MemoryPart::ALL {
             add("memory", part.word(), true, self.memory.used_by(part));
         }
         add("memory", "streams", true, cores.held.streams);

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::bus::Bus;
-use crate::gateway::{Courier, Letter, Letterbox};
+use crate::gateway::{Courier, Letterbox, PostedCommands};
 use crate::gatewayworker::{Mail, Mailbox};
 use crate::ownership::outlook::Outlook;
 use crate::peers::{Peers, SendOutcome};
@@ -78,7 +78,7 @@ impl Post {
         &self,
         from: Incarnation,
         number: u64,
-        letter: Letter,
+        letter: PostedCommands,
         letterboxes: &Letterboxes,
     ) {
         let Some(peers) = self.peers.clone() else { return };
@@ -131,13 +131,13 @@ impl Courier for Post {
         self.here
     }
 
-    async fn carry(&self, to: Incarnation, letter: Letter) -> Option<bool> {
+    async fn carry(&self, to: Incarnation, letter: PostedCommands) -> Option<bool> {
         let outlook = self.outlook.load_full();
         let Some(peers) = self.peers.as_ref().filter(|_| outlook.lives(to)) else {
             return Some(false);
         };
         let (expected, answer) = self.expect(to)?;
-        let Letter { client, session, commands } = letter;
+        let PostedCommands { client, session, commands } = letter;
         let frame = PeerFrame::Carry { number: expected.number, client, session, commands };
         let sent = peers.send(&[to], Lane::Data, &frame);
         let sent = sent.is_ok_and(|outcomes| outcomes.iter().all(has_left));

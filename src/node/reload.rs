@@ -6,7 +6,7 @@ use std::fmt::{self, Write as _};
 use anyhow::ensure;
 
 use self::changes::changes;
-use super::settings::{Telling, gateway_rules};
+use super::settings::{BackendContacts, gateway_rules};
 use super::wiring::routes;
 use super::{Node, certificates};
 use crate::config::{Config, HookName, SettingOrigin};
@@ -152,7 +152,7 @@ impl Reloads {
         let published = node.published.next(next);
         let keys = published.as_ref().map(|fetching| fetching.keys.clone());
         let name = self.started.name.clone();
-        let telling = Telling { hooks: &node.hook_stats, reports: &node.reports };
+        let telling = BackendContacts { hooks: &node.hook_stats, reports: &node.reports };
         let rules = gateway_rules(next, name, keys, telling)?;
         let hooks = rules.hooks.clone();
         node.gateway.reload(rules).await?;

@@ -37,7 +37,7 @@ pub(super) fn gateway_config(
     clocks: Clocks,
     files: usize,
     keys: Option<KeySet>,
-    telling: Telling<'_>,
+    telling: BackendContacts<'_>,
 ) -> anyhow::Result<GatewayConfig> {
     let mut gateway = gateway_rules(config, id.name.clone(), keys, telling)?;
     gateway.limits = Limits::within(files, config.client.connections_max as usize);
@@ -61,7 +61,7 @@ pub(super) fn gateway_rules(
     config: &Config,
     node: NodeName,
     keys: Option<KeySet>,
-    Telling { hooks, reports }: Telling<'_>,
+    BackendContacts { hooks, reports }: BackendContacts<'_>,
 ) -> anyhow::Result<GatewayConfig> {
     let mut gateway = GatewayConfig::new(node, config.channels.clone());
     let secret = config.token.hmac_secret.as_ref();
@@ -103,7 +103,7 @@ fn origins(allowed: &[String]) -> Origins {
 
 /// The parts of a node by which the gateway reaches backends. They stay when the configuration changes.
 #[derive(Clone, Copy)]
-pub(super) struct Telling<'a> {
+pub(super) struct BackendContacts<'a> {
     /// Counts what hooks are asked.
     pub(super) hooks: &'a HookStats,
     /// Takes what only this node knows.

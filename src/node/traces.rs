@@ -16,7 +16,7 @@ use crate::config::secret::masked_url;
 use crate::log::Causes;
 use crate::protocol::ids::{NodeId, NodeName};
 use crate::protocol::time::WallClock;
-use crate::traces::{Lost, Span, SpanKind, Tracer};
+use crate::traces::{Lost, SpanKind, TraceSpan, Tracer};
 use crate::trust::{agent, in_words};
 
 /// Most spans in a request.
@@ -44,7 +44,7 @@ pub(super) fn start(
 }
 
 /// Sends what comes, until no tracer is left. What a collector doesn't take is lost.
-async fn send(mut spans: mpsc::Receiver<Span>, url: String, node: NodeName, lost: Lost) {
+async fn send(mut spans: mpsc::Receiver<TraceSpan>, url: String, node: NodeName, lost: Lost) {
     let (mut batch, mut untold, mut causes) = (Vec::new(), 0, Causes::default());
     while spans.recv_many(&mut batch, SPANS_AT_ONCE).await > 0 {
         sleep(GATHER).await;
@@ -141,16 +141,16 @@ fn post(url: &str, body: &Value) -> anyhow::Result<CollectorAnswer> {
     let url = masked_url(url);
     ensure!(status.is_success(), "{url} answers with status {status}: it must take OTLP as JSON");
     #[derive(Deserialize, Default)]
-    struct Body {
+    struct CollectorBody {
         #[serde(rename = "partialSuccess", default)]
         partial: Option<PartialSuccess>,
     }
     // Many collectors send nothing, and what isn't JSON names no rejected spans.
-    let body: Body = answer.body_mut().read_json().unwrap_or_default();
+    let body: CollectorBody = answer.body_mut().read_json().unwrap_or_default();
     Ok(CollectorAnswer::Taken(body.partial.unwrap_or_default()))
 }
 
-fn body(node: &NodeName, spans: &[Span]) -> Value {
+fn body(node: &NodeName, spans: &[TraceSpan]) -> Value {
     let resource = [("service.name", "orbweb"), ("service.instance.id", node.as_str())];
     json!({ "resourceSpans": [{
         "resource": { "attributes": resource.map(attribute) },
@@ -161,7 +161,7 @@ fn body(node: &NodeName, spans: &[Span]) -> Value {
     }] })
 }
 
-fn span(span: &Span) -> Value {
+fn span(span: &TraceSpan) -> Value {
     // In OTLP's numbers, 2 is a server and 1 a step inside; a status of 2 is an error.
     let kind = if span.part == SpanKind::Publish { 2 } else { 1 };
     let attributes =

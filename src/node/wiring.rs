@@ -19,12 +19,12 @@ use super::place::{self, Me, join};
 use super::ports::{PortParts, PortSockets, redis_addresses};
 use super::post::{Letterboxes, Post};
 use super::self_check::SelfCheck;
-use super::settings::{Telling, gateway_config, pusher_apps, recipients, settings};
+use super::settings::{BackendContacts, gateway_config, pusher_apps, recipients, settings};
 use super::shards::ShardMailboxes;
 use super::started::Started;
 use super::traces;
 use super::{Node, fatal};
-use crate::api::admin::{Caller, page_router};
+use crate::api::admin::{CallerAddress, page_router};
 use crate::api::{Api, ApiCores, ApiMetrics, NodeFacts, admin_router, client_router};
 use crate::bus::{Bus, BusMetrics};
 use crate::config::Config;
@@ -35,7 +35,7 @@ use crate::delivery::event::{CoreStatus, Event};
 use crate::engine::{Engine, LinkNews, Progress, Visitor};
 use crate::gateway::socket::Listener;
 use crate::gateway::socket::tls::Certificate;
-use crate::gateway::{ClientAddress, Gateway, GatewayConfig, Letter, Routes};
+use crate::gateway::{ClientAddress, Gateway, GatewayConfig, PostedCommands, Routes};
 use crate::gatewayworker::GatewayWorker;
 use crate::hooks::news::{self, BATCHES_MAX, Reports};
 use crate::hooks::{HookStats, Hooks};
@@ -168,7 +168,7 @@ pub(super) async fn start<L: Listener>(
 
     let ways = (ApiCores { cores: core.clone(), shard: api_shard, store: store.clone() }, answers);
     let reports = Reports::default();
-    let telling = Telling { hooks: &hook_stats, reports: &reports };
+    let telling = BackendContacts { hooks: &hook_stats, reports: &reports };
     let api = serve_backends(&ground, &facts, metrics, telling, ways, events, &mut tasks)?;
     super::bus::share(&ground, api.clone(), sharing, &mut tasks);
 
@@ -310,7 +310,7 @@ fn serve_backends(
     ground: &Ground,
     facts: &Arc<LocalFacts>,
     metrics: ApiMetrics,
-    Telling { hooks: hook_stats, reports }: Telling<'_>,
+    BackendContacts { hooks: hook_stats, reports }: BackendContacts<'_>,
     (cores, answers): (ApiCores, ShardReceiver),
     events: mpsc::Receiver<EventBatch>,
     tasks: &mut Started,
@@ -385,7 +385,7 @@ pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
 /// Tells the API where a request comes from.
 async fn name_caller(mut request: Request) -> Request {
     if let Some(ClientAddress(from)) = request.extensions().get().copied() {
-        request.extensions_mut().insert(Caller(from));
+        request.extensions_mut().insert(CallerAddress(from));
     }
     request
 }
@@ -415,7 +415,12 @@ async fn hear(
                     inspections.complete(from, number, report);
                 }
                 PeerFrame::Carry { number, client, session, commands } => {
-                    post.hand_in(from, number, Letter { client, session, commands }, &letterboxes);
+                    post.hand_in(
+                        from,
+                        number,
+                        PostedCommands { client, session, commands },
+                        &letterboxes,
+                    );
                 }
                 PeerFrame::Carried { number, taken } => post.answered(from, number, taken),
                 PeerFrame::GatewayWorker { letter } => {

@@ -57,11 +57,11 @@ impl OutboxRow {
     /// The channel that the command names.
     fn channel(&self) -> Option<Cow<'_, str>> {
         #[derive(Deserialize)]
-        struct Named<'a> {
+        struct PayloadChannel<'a> {
             #[serde(borrow)]
             channel: Option<Cow<'a, str>>,
         }
-        serde_json::from_str::<Named<'_>>(self.payload.as_deref().ok()?).ok()?.channel
+        serde_json::from_str::<PayloadChannel<'_>>(self.payload.as_deref().ok()?).ok()?.channel
     }
 }
 

@@ -1,4 +1,4 @@
-//! Values as PHP's `serialize` writes them: [`Writer`] makes new ones, and [`PhpCursor`] steps through those of
+//! Values as PHP's `serialize` writes them: [`PhpWriter`] makes new ones, and [`PhpCursor`] steps through those of
 //! applications.
 mod cursor;
 
@@ -10,9 +10,9 @@ pub(crate) use cursor::PhpCursor;
 
 /// Writes a value.
 #[derive(Debug, Default)]
-pub(crate) struct Writer(Vec<u8>);
+pub(crate) struct PhpWriter(Vec<u8>);
 
-impl Writer {
+impl PhpWriter {
     /// A value that is written already.
     pub(crate) fn raw(&mut self, value: &[u8]) {
         self.0.extend_from_slice(value);
@@ -101,7 +101,7 @@ mod tests {
             ("9223372036854775808", "s:19:\"9223372036854775808\";"),
             ("ä", "s:2:\"ä\";"),
         ] {
-            let mut writer = Writer::default();
+            let mut writer = PhpWriter::default();
             writer.key(key.as_bytes());
             assert_eq!(String::from_utf8(writer.done()).as_deref(), Ok(written));
         }
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn arrays_count_their_entries() {
-        let mut writer = Writer::default();
+        let mut writer = PhpWriter::default();
         writer.list([None, Some("a")].into_iter(), |writer, entry| match entry {
             Some(text) => writer.text(text.as_bytes()),
             None => writer.null(),

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
-use super::listener::Caller;
+use super::listener::AcceptedConnection;
 use super::{PortConnection, PortListener, PortProtocol, PortSeat, PortService, PortWire, Ports};
 use crate::tasks::{Tasks, lock};
 
@@ -47,26 +47,31 @@ impl Ports {
         let protocol = listener.protocol;
         self.counts(protocol).listens.store(true, Ordering::Relaxed);
         tracing::info!(protocol = %protocol.name(), address = %listener.address, "port.listening");
-        let entrance = Entrance { ports: self.clone(), protocol, service, tasks: tasks.clone() };
+        let entrance =
+            PortEntrance { ports: self.clone(), protocol, service, tasks: tasks.clone() };
         tasks.errand("port", self.0.running.track_future(entrance.accept_all(listener)));
     }
 
     /// Enters a caller in the list of connections.
-    pub(super) fn seat(&self, protocol: PortProtocol, caller: Caller) -> PortConnection {
+    pub(super) fn seat(
+        &self,
+        protocol: PortProtocol,
+        caller: AcceptedConnection,
+    ) -> PortConnection {
         let seat = PortSeat::take(self, protocol, caller.address);
         PortConnection { wire: PortWire::new(caller.socket, &seat), seat }
     }
 }
 
 /// The way in at one port.
-struct Entrance<S> {
+struct PortEntrance<S> {
     ports: Ports,
     protocol: PortProtocol,
     service: Arc<S>,
     tasks: Tasks,
 }
 
-impl<S: PortService> Entrance<S> {
+impl<S: PortService> PortEntrance<S> {
     async fn accept_all(self, listener: PortListener) {
         let closing = &self.ports.0.closing;
         while let Some(caller) = closing.run_until_cancelled(listener.accept()).await {
@@ -86,7 +91,7 @@ impl<S: PortService> Entrance<S> {
         waiting.take(LAST_CALLERS_MAX).for_each(|caller| self.admit(caller));
     }
 
-    fn admit(&self, caller: Caller) {
+    fn admit(&self, caller: AcceptedConnection) {
         let Self { ports, protocol, service, tasks } = self;
         let connection = ports.seat(*protocol, caller);
         if ports.connections(*protocol) > ports.0.rules.load().of_port(*protocol).connections_max {

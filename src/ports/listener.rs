@@ -32,7 +32,7 @@ impl PortSocket for TcpStream {}
 impl PortSocket for tokio::net::UnixStream {}
 
 /// A connection that was just accepted.
-pub(super) struct Caller {
+pub(super) struct AcceptedConnection {
     pub(super) socket: Box<dyn PortSocket>,
     pub(super) address: String,
 }
@@ -81,7 +81,7 @@ impl PortListener {
     }
 
     /// Cancel-safe.
-    pub(super) async fn accept(&self) -> io::Result<Caller> {
+    pub(super) async fn accept(&self) -> io::Result<AcceptedConnection> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
                 let (socket, from) = listener.accept().await?;
@@ -90,11 +90,11 @@ impl PortListener {
                 // These fail if the process has gone already. What it sent is still worth reading.
                 let _gone = socket.set_nodelay(true);
                 let _gone = SockRef::from(&socket).set_tcp_keepalive(&times);
-                Ok(Caller { socket: Box::new(socket), address: from.to_string() })
+                Ok(AcceptedConnection { socket: Box::new(socket), address: from.to_string() })
             }
             ListeningSocket::Unix(listener) => {
                 let (socket, _) = listener.accept().await?;
-                Ok(Caller { socket: Box::new(socket), address: "unix".to_owned() })
+                Ok(AcceptedConnection { socket: Box::new(socket), address: "unix".to_owned() })
             }
         }
     }

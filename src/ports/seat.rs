@@ -59,7 +59,7 @@ pub(super) struct Occupant {
     pub(super) protocol: PortProtocol,
     address: String,
     pub(super) since: Instant,
-    introduction: Mutex<Introduction>,
+    introduction: Mutex<ProcessIdentity>,
     commands: AtomicU64,
     pub(super) unread_bytes: AtomicU64,
     is_to_close: AtomicBool,
@@ -67,7 +67,7 @@ pub(super) struct Occupant {
 }
 
 #[derive(Debug, Default)]
-struct Introduction {
+struct ProcessIdentity {
     name: String,
     library: String,
     key: Option<ApiKey>,
@@ -171,7 +171,7 @@ impl Drop for PortSeat {
 
 impl Occupant {
     pub(super) fn row(&self) -> PortRow {
-        let Introduction { name, library, key } = &*lock(&self.introduction);
+        let ProcessIdentity { name, library, key } = &*lock(&self.introduction);
         PortRow {
             id: self.id,
             protocol: self.protocol,

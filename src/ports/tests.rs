@@ -4,10 +4,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::listener::Caller;
+use super::listener::AcceptedConnection;
 use super::*;
 use crate::config::{ByteSize, Config, PortAddress, SecretText};
-use crate::memory::Part;
+use crate::memory::MemoryPart;
 use crate::tasks::Tasks;
 
 impl Ports {
@@ -19,7 +19,13 @@ impl Ports {
     /// A connection, and the process's end of it.
     pub(crate) fn connect(&self, protocol: PortProtocol) -> (PortConnection, UnixStream) {
         let (near, far) = UnixStream::pair().expect("two sockets");
-        (self.seat(protocol, Caller { socket: Box::new(near), address: "unix".to_owned() }), far)
+        (
+            self.seat(
+                protocol,
+                AcceptedConnection { socket: Box::new(near), address: "unix".to_owned() },
+            ),
+            far,
+        )
     }
 }
 
@@ -160,10 +166,10 @@ async fn long_commands_count_as_memory_until_they_are_done() {
     while wire.input.len() < 300_000 {
         assert_eq!(wire.exchange(true).await, Ok(WireNews::Read));
     }
-    assert!(memory.used_by(Part::Arriving) >= 290_000);
+    assert!(memory.used_by(MemoryPart::Arriving) >= 290_000);
     wire.input.clear();
     assert_eq!(futures_util::FutureExt::now_or_never(wire.exchange(false)), None);
-    assert_eq!(memory.used_by(Part::Arriving), 0);
+    assert_eq!(memory.used_by(MemoryPart::Arriving), 0);
     while wire.exchange(true).await != Err(WireError::NoMemory) {
         assert!(wire.input.len() <= 2 << 20, "a sixteenth of the memory");
     }

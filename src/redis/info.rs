@@ -7,7 +7,7 @@ use super::resp::Resp;
 use super::session::RedisSession;
 use super::values::DATABASES;
 use super::{CLAIMED_VERSION, RedisDoor, commands, glob};
-use crate::memory::Part;
+use crate::memory::MemoryPart;
 use crate::ports::PortProtocol;
 
 /// The sections of `INFO`. The last one comes only on request.
@@ -47,7 +47,7 @@ fn section(door: &RedisDoor, name: &str) -> String {
         .concat(),
         "Clients" => line("connected_clients", &ports.connections(PortProtocol::Redis)),
         "Memory" => [
-            line("used_memory", &Part::ALL.iter().map(|it| memory.used_by(*it)).sum::<u64>()),
+            line("used_memory", &MemoryPart::ALL.iter().map(|it| memory.used_by(*it)).sum::<u64>()),
             line("maxmemory", &memory.max()),
             line("maxmemory_policy", &"noeviction"),
         ]

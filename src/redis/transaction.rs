@@ -9,7 +9,7 @@ use super::errors::{ANSWER_BYTES_MAX, NO_MEMORY, long_answer};
 use super::resp::{Resp, Words};
 use super::session::RedisSession;
 use super::values::{PlanAnswers, ValueCall, ValuePlan, database, read_keys, run_plans};
-use crate::memory::{Memory, Meter, Part};
+use crate::memory::{Memory, MemoryPart, Meter};
 use crate::protocol::value::{KeySpace, ValueGuard, ValueKey, ValueVersion};
 
 /// Bytes of the commands in one transaction, and of the keys that one connection watches.
@@ -93,7 +93,7 @@ impl RedisTransaction {
 
     fn make_room(&mut self, words: &[&[u8]], memory: &Memory) -> Result<(), Resp> {
         let bytes: usize = words.iter().map(|word| word.len() + WORD_BYTES).sum();
-        let meter = self.meter.get_or_insert_with(|| memory.meter(Part::Messages));
+        let meter = self.meter.get_or_insert_with(|| memory.meter(MemoryPart::Messages));
         if meter.bytes() as usize + bytes > KEPT_BYTES_MAX {
             return Err(Resp::error(format!(
                 "ERR the commands and watched keys of a transaction may have at most {KEPT_BYTES_MAX} bytes"

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::gateway::GatewayStats;
-use crate::memory::{Headroom, Memory, Part};
+use crate::memory::{Headroom, Memory, MemoryPart};
 
 /// The part of the program that events of this file name in the log. `log.level` selects them by it.
 const LOG: &str = "orbweb::node::room";
@@ -47,7 +47,7 @@ impl MemoryWatch {
         loop {
             look.tick().await;
             let connections = self.gateway.connections.get() * CONNECTION_BYTES;
-            self.memory.set(Part::Process, PROGRAM_BYTES + connections);
+            self.memory.set(MemoryPart::Process, PROGRAM_BYTES + connections);
             let room = self.memory.room();
             if let Some(peers) = &self.peers {
                 peers.send_if_modified(|told| std::mem::replace(told, room) != room);
@@ -65,14 +65,14 @@ impl MemoryWatch {
         tracing::warn!(
             target: LOG,
             memory_max_mib = self.memory.max() >> 20,
-            held_mib = megabytes(Part::Held),
-            waiting_mib = megabytes(Part::Waiting),
-            unsent_mib = megabytes(Part::Unsent),
-            arriving_mib = megabytes(Part::Arriving),
-            strangers_mib = megabytes(Part::Strangers),
-            messages_mib = megabytes(Part::Messages),
-            clients_mib = megabytes(Part::Clients),
-            process_mib = megabytes(Part::Process),
+            held_mib = megabytes(MemoryPart::Held),
+            waiting_mib = megabytes(MemoryPart::Waiting),
+            unsent_mib = megabytes(MemoryPart::Unsent),
+            arriving_mib = megabytes(MemoryPart::Arriving),
+            strangers_mib = megabytes(MemoryPart::Strangers),
+            messages_mib = megabytes(MemoryPart::Messages),
+            clients_mib = megabytes(MemoryPart::Clients),
+            process_mib = megabytes(MemoryPart::Process),
             help = "publications to channels with history are refused with error 507 until some have \
                     expired: raise `memory_max`, add nodes, or lower `history_size` or `history_ttl`",
             "memory.short"

@@ -13,7 +13,7 @@ use super::frame;
 use super::number::PhpNumber;
 use super::value::PhpValue;
 use super::variables::SharedVariable;
-use crate::php::Writer;
+use crate::php::PhpWriter;
 use crate::ports::{PortConnection, PortService, PortWire, WireError, WireNews};
 use crate::protocol::value::{KeySpace, ValueKey};
 use crate::store::{Store, StoreError};
@@ -141,7 +141,7 @@ impl FailedCommand {
             Self::Late => (None, "no_answer", StoreError::Unknown.to_string()),
         };
         if let Some(words) = last_words {
-            let mut writer = Writer::default();
+            let mut writer = PhpWriter::default();
             writer.text(&words);
             frame::put(&mut wire.output, &writer.done());
         }

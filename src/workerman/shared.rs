@@ -3,7 +3,7 @@ use super::body::FrameBody;
 use super::frame;
 use super::value::ValueScanner;
 use crate::bus::{BusSpace, SharedSpace};
-use crate::php::Writer;
+use crate::php::PhpWriter;
 
 /// How events become publications, and the other way round.
 pub const SHARED_SPACE: SharedSpace =
@@ -16,7 +16,7 @@ fn data_of(event: &[u8]) -> Option<&[u8]> {
 
 fn payload_of(name: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     let [name, data] = [name, data].map(|text| {
-        let mut writer = Writer::default();
+        let mut writer = PhpWriter::default();
         writer.text(text);
         writer.done()
     });

@@ -1,7 +1,7 @@
 //! The faults of a run, and what nodes come to see of each other because of them.
 use std::net::SocketAddrV4;
 
-use orbweb::gatewayworker::Node;
+use orbweb::gatewayworker::ServingNode;
 use orbweb::protocol::ids::Incarnation;
 use rand::Rng;
 
@@ -32,13 +32,13 @@ impl Closings {
     pub(super) fn start(&mut self, address: SocketAddrV4) {
         let id = Incarnation(self.random.random());
         self.tell(format_args!("{id:?} starts at {address}"));
-        let others: Vec<(Incarnation, Node)> = self
+        let others: Vec<(Incarnation, ServingNode)> = self
             .processes
             .values()
-            .map(|it| (it.id, Node { address: it.address, leaves: it.leaves }))
+            .map(|it| (it.id, ServingNode { address: it.address, leaves: it.leaves }))
             .collect();
         self.processes.insert(id, Process::new(id, address));
-        self.show(id, self.now + 50, 450, Sight::Here(Node { address, leaves: false }));
+        self.show(id, self.now + 50, 450, Sight::Here(ServingNode { address, leaves: false }));
         for (other, node) in others {
             let when = self.now + self.random.random_range(50..500);
             self.see(id, other, when, Sight::Here(node));
@@ -80,7 +80,7 @@ impl Closings {
         }
         let silence = back - process.silent_since;
         process.stopped_until = back;
-        let node = Node { address: process.address, leaves: false };
+        let node = ServingNode { address: process.address, leaves: false };
         self.tell(format_args!("{id:?} stands still for {pause} ms"));
         self.outcome.mark("pause", 1);
         if pause > MISSED_MS {
@@ -96,7 +96,7 @@ impl Closings {
     fn leave(&mut self, id: Incarnation) {
         let Some(process) = self.processes.get_mut(&id) else { return };
         process.leaves = true;
-        let node = Node { address: process.address, leaves: true };
+        let node = ServingNode { address: process.address, leaves: true };
         self.tell(format_args!("{id:?} leaves"));
         self.outcome.mark("leave", 1);
         self.show(id, self.now, 300, Sight::Here(node));

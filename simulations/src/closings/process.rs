@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 
 use orbweb::gatewayworker::Cluster;
-use orbweb::gatewayworker::keeping::{Keeper, Known, Report, Telling};
+use orbweb::gatewayworker::keeping::{Keeper, KeptClient, Report, Telling};
 use orbweb::protocol::ids::Incarnation;
 
 /// How long a node waits for an answer.
@@ -35,7 +35,7 @@ pub(super) struct Sent {
 pub(super) struct Process {
     pub(super) id: Incarnation,
     pub(super) address: SocketAddrV4,
-    pub(super) clients: BTreeMap<u32, Known>,
+    pub(super) clients: BTreeMap<u32, KeptClient>,
     pub(super) telling: Telling,
     pub(super) keeper: Keeper,
     /// The nodes as it sees them.

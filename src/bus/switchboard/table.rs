@@ -9,7 +9,7 @@ use super::SubscriberKey;
 use super::word::BusWord;
 use crate::bus::message::PATTERNS_MAX;
 use crate::bus::{BusError, BusSpace, BusTopic, NAME_BYTES_MAX, PatternMatcher, TopicKind};
-use crate::memory::{Memory, Meter, Part};
+use crate::memory::{Memory, MemoryPart, Meter};
 use crate::protocol::ids::Incarnation;
 
 /// About how many bytes a topic takes beside its name.
@@ -81,7 +81,7 @@ impl TopicTable {
             topics: Default::default(),
             matchers: [fits_none; BusSpace::ALL.len()],
             subscriptions: Default::default(),
-            meter: memory.meter(Part::Clients),
+            meter: memory.meter(MemoryPart::Clients),
         }
     }
 

@@ -65,7 +65,7 @@ struct Queue {
 
 /// Which of a slot's operations are sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
+pub enum OperationsToSend {
     /// Those from this number on.
     From(u64),
     /// The first and the last. An owner that lacks any says so. An owner that only waits for its followers
@@ -140,7 +140,7 @@ impl Operations {
     pub fn send(
         &mut self,
         slot: Slot,
-        part: Part,
+        part: OperationsToSend,
         epoch: Epoch,
         owner: Incarnation,
         now: Millis,
@@ -158,12 +158,12 @@ impl Operations {
         }
         let lowest = queue.pending.front().map_or(queue.last + 1, |first| first.number);
         let highest = queue.pending.back().map_or(0, |last| last.number);
-        if !matches!(part, Part::From(number) if number > lowest) {
+        if !matches!(part, OperationsToSend::From(number) if number > lowest) {
             queue.sent = now;
         }
         let due = queue.pending.iter().filter(|pending| match part {
-            Part::From(number) => pending.number >= number,
-            Part::Ends => pending.number == lowest || pending.number == highest,
+            OperationsToSend::From(number) => pending.number >= number,
+            OperationsToSend::Ends => pending.number == lowest || pending.number == highest,
         });
         due.map(|pending| Operation {
             slot,
@@ -202,7 +202,7 @@ impl Operations {
 
     /// Slots whose owner has been silent, and which of their operations to send again: first the ends, then
     /// all if the owner has answered the ends but not the others.
-    pub fn silent(&mut self, now: Millis) -> Vec<(Slot, Part)> {
+    pub fn silent(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
         let mut silent = Vec::new();
         for slot in &self.waiting {
             let Some(queue) = self.queues.get_mut(slot) else { continue };
@@ -211,7 +211,10 @@ impl Operations {
                 (queue.probed, queue.answered) = (!all, false);
                 queue.retry_ms = (queue.retry_ms * 2).min(OPERATION_MS);
                 queue.sent = now;
-                silent.push((*slot, if all { Part::From(0) } else { Part::Ends }));
+                silent.push((
+                    *slot,
+                    if all { OperationsToSend::From(0) } else { OperationsToSend::Ends },
+                ));
             }
         }
         silent
@@ -295,7 +298,8 @@ mod tests {
     }
 
     fn sent(operations: &mut Operations, from: u64) -> Vec<(u64, u64)> {
-        let sent = operations.send(Slot(1), Part::From(from), Epoch::NONE, OWNER, Millis(0));
+        let sent =
+            operations.send(Slot(1), OperationsToSend::From(from), Epoch::NONE, OWNER, Millis(0));
         sent.iter().map(|operation| (operation.number, operation.lowest)).collect()
     }
 
@@ -310,7 +314,7 @@ mod tests {
         assert_eq!(sent(&mut operations, 0), [(2, 2), (3, 2)]);
         assert_eq!(operations.owner(Slot(1)), Some(OWNER));
         assert!(operations.silent(Millis(RETRY_MS - 1)).is_empty());
-        assert_eq!(operations.silent(Millis(RETRY_MS)), [(Slot(1), Part::Ends)]);
+        assert_eq!(operations.silent(Millis(RETRY_MS)), [(Slot(1), OperationsToSend::Ends)]);
         assert!(operations.silent(Millis(2 * RETRY_MS)).is_empty());
     }
 
@@ -339,11 +343,11 @@ mod tests {
         let silent = (1..=RETRY_MS).map(|ms| {
             let now = Millis(ms);
             let number = push(&mut operations, now).expect("there is room");
-            operations.send(Slot(1), Part::From(number), Epoch::NONE, OWNER, now);
+            operations.send(Slot(1), OperationsToSend::From(number), Epoch::NONE, OWNER, now);
             assert!(operations.take(Slot(1), number, now).is_some());
             operations.silent(now)
         });
-        assert_eq!(silent.last(), Some(vec![(Slot(1), Part::Ends)]));
+        assert_eq!(silent.last(), Some(vec![(Slot(1), OperationsToSend::Ends)]));
     }
 
     #[test]
@@ -355,7 +359,7 @@ mod tests {
         assert_eq!(operations.expire(Millis(OPERATION_MS)).len(), 1);
         assert_eq!(sent(&mut operations, 0), [(2, 2)]);
         let soon = operations.silent(Millis(OPERATION_MS + RETRY_MS));
-        assert_eq!(soon, [(Slot(1), Part::Ends)], "the rest is sent again soon");
+        assert_eq!(soon, [(Slot(1), OperationsToSend::Ends)], "the rest is sent again soon");
     }
 
     #[test]

@@ -45,12 +45,12 @@ pub enum PatternError {
 /// A pattern; see the module.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pattern {
-    steps: Vec<Step>,
+    steps: Vec<PatternStep>,
     ways: Ways,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Step {
+enum PatternStep {
     /// This character.
     One(char),
     /// Any character.
@@ -76,15 +76,15 @@ struct Group {
 impl Pattern {
     /// Reads a pattern. Every name fits an empty one.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
-        let steps = if text.is_empty() { vec![Step::Text] } else { steps(text)? };
+        let steps = if text.is_empty() { vec![PatternStep::Text] } else { steps(text)? };
         let ways = Ways::new(&steps);
         Ok(Self { steps, ways })
     }
 
     /// The only name that fits, if there is one.
     pub fn name(&self) -> Option<String> {
-        let letter = |step: &Step| match step {
-            Step::One(letter) => Some(*letter),
+        let letter = |step: &PatternStep| match step {
+            PatternStep::One(letter) => Some(*letter),
             _ => None,
         };
         self.steps.iter().map(letter).collect()
@@ -96,7 +96,7 @@ impl Pattern {
     }
 }
 
-impl Step {
+impl PatternStep {
     /// Whether it stands for one character, and for this one.
     fn takes(&self, letter: char) -> bool {
         match self {
@@ -110,45 +110,45 @@ impl Step {
     }
 }
 
-fn steps(text: &str) -> Result<Vec<Step>, PatternError> {
+fn steps(text: &str) -> Result<Vec<PatternStep>, PatternError> {
     let (mut steps, mut groups) = (Vec::new(), Vec::<Group>::new());
     // Where the last list has ended, and how many there are.
     let (mut closed, mut lists) = (None, 0);
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
         let step = match (letter, groups.last_mut()) {
-            ('*', _) if steps.last() == Some(&Step::Text) => {
+            ('*', _) if steps.last() == Some(&PatternStep::Text) => {
                 if closed != Some(steps.len()) {
                     // Two of them are like one.
                     continue;
                 }
-                steps.push(Step::Jump(steps.len() + 1));
-                Step::Text
+                steps.push(PatternStep::Jump(steps.len() + 1));
+                PatternStep::Text
             }
-            ('*', _) => Step::Text,
-            ('?', _) => Step::Any,
-            ('\\', _) => Step::One(letters.next().ok_or(PatternError::Escape)?),
+            ('*', _) => PatternStep::Text,
+            ('?', _) => PatternStep::Any,
+            ('\\', _) => PatternStep::One(letters.next().ok_or(PatternError::Escape)?),
             ('[', _) => range(&mut letters)?,
             ('{', _) => {
                 lists += 1;
                 groups.push(Group { fork: steps.len(), jumps: Vec::new() });
-                Step::Fork(steps.len() + 1)
+                PatternStep::Fork(steps.len() + 1)
             }
             (',', Some(group)) => {
                 group.jumps.push(steps.len());
-                steps.push(Step::Jump(0));
-                steps[group.fork] = Step::Fork(steps.len());
+                steps.push(PatternStep::Jump(0));
+                steps[group.fork] = PatternStep::Fork(steps.len());
                 group.fork = steps.len();
-                Step::Fork(steps.len() + 1)
+                PatternStep::Fork(steps.len() + 1)
             }
             ('}', Some(group)) => {
-                let end = Step::Jump(steps.len());
+                let end = PatternStep::Jump(steps.len());
                 group.jumps.iter().for_each(|jump| steps[*jump] = end.clone());
                 groups.pop();
                 closed = Some(steps.len());
                 continue;
             }
-            (letter, _) => Step::One(letter),
+            (letter, _) => PatternStep::One(letter),
         };
         steps.push(step);
         if steps.len() > STEPS_MAX {
@@ -174,7 +174,7 @@ pub fn escaped(name: &str) -> String {
 }
 
 /// Reads what is behind a `[`.
-fn range(letters: &mut std::str::Chars<'_>) -> Result<Step, PatternError> {
+fn range(letters: &mut std::str::Chars<'_>) -> Result<PatternStep, PatternError> {
     let within = !letters.as_str().starts_with('!');
     if !within {
         letters.next();
@@ -198,7 +198,11 @@ fn range(letters: &mut std::str::Chars<'_>) -> Result<Step, PatternError> {
         }
         ranges.push((low, high));
     }
-    if ranges.is_empty() { Err(PatternError::Nobody) } else { Ok(Step::Range { within, ranges }) }
+    if ranges.is_empty() {
+        Err(PatternError::Nobody)
+    } else {
+        Ok(PatternStep::Range { within, ranges })
+    }
 }
 
 #[cfg(test)]
@@ -296,15 +300,15 @@ mod tests {
     }
 
     /// Whether a text fits the steps from a place on, tried one way after the other.
-    fn fits_slowly(steps: &[Step], at: usize, name: &str) -> bool {
+    fn fits_slowly(steps: &[PatternStep], at: usize, name: &str) -> bool {
         let mut letters = name.chars();
         let first = letters.next();
         let go_on = |at| fits_slowly(steps, at, name);
         match steps.get(at) {
             None => name.is_empty(),
-            Some(Step::Jump(to)) => go_on(*to),
-            Some(Step::Fork(to)) => go_on(at + 1) || (*to != at + 1 && go_on(*to)),
-            Some(Step::Text) => {
+            Some(PatternStep::Jump(to)) => go_on(*to),
+            Some(PatternStep::Fork(to)) => go_on(at + 1) || (*to != at + 1 && go_on(*to)),
+            Some(PatternStep::Text) => {
                 go_on(at + 1) || first.is_some() && fits_slowly(steps, at, letters.as_str())
             }
             Some(step) => {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::event::{Ask, DeliveryBody, Request};
 use super::interest::Interests;
-use super::operations::{Destination, Operations, Part};
+use super::operations::{Destination, Operations, OperationsToSend};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{ClientId, Incarnation, Position, Slot};
 use crate::protocol::message::ClientInfo;
@@ -29,7 +29,7 @@ use orders::Orders;
 use questions::{Purpose, Questions};
 pub use questions::{QUESTION_BYTES_MAX, QUESTION_MS, QUESTIONS_MAX};
 use reads::Reads;
-use search::{Searches, Wanted};
+use search::{SearchTarget, Searches};
 use subscriptions::Subscriptions;
 
 /// Pause before a question goes again to a node that said it isn't the owner, or isn't ready.
@@ -175,7 +175,7 @@ impl Router {
                         self.searches.find(of, pattern, interests, context);
                     }
                     Order::Count => {
-                        self.searches.begin(of, Wanted::Count(0, 0), interests, context);
+                        self.searches.begin(of, SearchTarget::Count(0, 0), interests, context);
                     }
                 }
             }
@@ -196,7 +196,7 @@ impl Router {
     ) {
         let within = |slot: Slot| ranges.iter().any(|range| range.slots.contains(slot));
         for slot in self.operations.slots().into_iter().filter(|slot| within(*slot)) {
-            self.operations.send_to(from, slot, Part::From(0), context);
+            self.operations.send_to(from, slot, OperationsToSend::From(0), context);
         }
         let Subscriptions { interests, comparisons } = &self.subscriptions;
         comparisons.greet(from, within, interests, context);

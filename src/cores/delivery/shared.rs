@@ -6,17 +6,17 @@ use bytes::Bytes;
 
 /// See the module. A clone is the same answer.
 #[derive(Debug)]
-pub struct Shared<T>(Arc<Answer<T>>);
+pub struct Shared<T>(Arc<AnswerWithEncodings<T>>);
 
 #[derive(Debug)]
-struct Answer<T> {
+struct AnswerWithEncodings<T> {
     value: T,
     encoded: [OnceLock<Bytes>; 3],
 }
 
 /// For whom an answer is encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reader {
+pub enum AnswerEncoding {
     /// Clients of the gateway that speak JSON.
     Client,
     /// Clients of the gateway that speak Protobuf.
@@ -27,14 +27,14 @@ pub enum Reader {
 
 impl<T> Shared<T> {
     /// The value as `encode` writes it. Only the first call for a reader runs that.
-    pub fn encoded(&self, reader: Reader, encode: impl FnOnce() -> Bytes) -> Bytes {
+    pub fn encoded(&self, reader: AnswerEncoding, encode: impl FnOnce() -> Bytes) -> Bytes {
         self.0.encoded[reader as usize].get_or_init(encode).clone()
     }
 }
 
 impl<T> From<T> for Shared<T> {
     fn from(value: T) -> Self {
-        Self(Arc::new(Answer { value, encoded: Default::default() }))
+        Self(Arc::new(AnswerWithEncodings { value, encoded: Default::default() }))
     }
 }
 
@@ -66,8 +66,8 @@ mod tests {
     fn it_is_encoded_once() {
         let one: Shared<u8> = 7.into();
         let other = one.clone();
-        assert_eq!(one.encoded(Reader::Client, || one.to_string().into()), "7");
-        assert_eq!(other.encoded(Reader::Client, || unreachable!("it is encoded")), "7");
-        assert_eq!(other.encoded(Reader::Caller, || "seven".into()), "seven");
+        assert_eq!(one.encoded(AnswerEncoding::Client, || one.to_string().into()), "7");
+        assert_eq!(other.encoded(AnswerEncoding::Client, || unreachable!("it is encoded")), "7");
+        assert_eq!(other.encoded(AnswerEncoding::Caller, || "seven".into()), "seven");
     }
 }

@@ -1,9 +1,9 @@
 //! Passes answers of the cores on to the client.
 use bytes::Bytes;
 
-use crate::delivery::event::Reply as CoreReply;
-use crate::delivery::shared::{Reader, Shared};
-use crate::protocol::client::{Format, Reply};
+use crate::delivery::event::Reply;
+use crate::delivery::shared::{AnswerEncoding, Shared};
+use crate::protocol::client::{ClientReply, Format};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::ClientInfo;
 use crate::protocol::peer::Answer;
@@ -20,18 +20,18 @@ const CLIENT_BYTES: usize = 120;
 
 impl Effects {
     /// `python`: the client has the Python SDK.
-    pub(super) fn answer(&mut self, id: u32, reply: CoreReply, python: bool, scene: Scene<'_>) {
+    pub(super) fn answer(&mut self, id: u32, reply: Reply, python: bool, scene: Scene<'_>) {
         let (code, json);
         let reply = match &reply {
-            CoreReply::Published { .. } => Reply::Publish,
-            CoreReply::Changed { copies } => {
+            Reply::Published { .. } => ClientReply::Publish,
+            Reply::Changed { copies } => {
                 json = serde_json::json!({ "copies": copies }).to_string();
-                Reply::Rpc(json.as_bytes())
+                ClientReply::Rpc(json.as_bytes())
             }
-            CoreReply::Read(answer) => return self.read(id, answer, python, scene),
+            Reply::Read(answer) => return self.read(id, answer, python, scene),
             refused => {
                 code = refusal(refused);
-                Reply::Error(code)
+                ClientReply::Error(code)
             }
         };
         self.reply(id, &reply);
@@ -41,8 +41,8 @@ impl Effects {
     fn read(&mut self, id: u32, answer: &Shared<Answer>, python: bool, scene: Scene<'_>) {
         let format = self.wire.format();
         let reader = match format {
-            Format::Json => Reader::Client,
-            Format::Protobuf => Reader::ProtobufClient,
+            Format::Json => AnswerEncoding::Client,
+            Format::Protobuf => AnswerEncoding::ProtobufClient,
         };
         let encoded = |encode: &dyn Fn() -> Vec<u8>| {
             answer.encoded(reader, || scene.rules.memory.counted(encode()))
@@ -63,14 +63,14 @@ impl Effects {
                 self.end_reply(end);
             }
             &Answer::PresenceStats { clients, users } => {
-                self.reply(id, &Reply::PresenceStats { clients, users });
+                self.reply(id, &ClientReply::PresenceStats { clients, users });
             }
             Answer::Attributes(attributes) => {
-                self.reply(id, &Reply::Rpc(attributes_json(attributes).as_bytes()));
+                self.reply(id, &ClientReply::Rpc(attributes_json(attributes).as_bytes()));
             }
             other => {
                 tracing::error!(?other, "client.answer.mismatched");
-                self.reply(id, &Reply::Error(ErrorCode::Internal));
+                self.reply(id, &ClientReply::Error(ErrorCode::Internal));
             }
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::delivery::event::Recover;
 use crate::protocol::channel::Channel;
 use crate::protocol::client::command::ConnectRequest;
-use crate::protocol::client::{ConnectResult, Content, Push, Reply, SubscribeResult};
+use crate::protocol::client::{ClientReply, ConnectResult, Content, Push, SubscribeResult};
 use crate::protocol::codes::ErrorCode;
 
 use super::frames::FRAME_BYTES;
@@ -158,7 +158,11 @@ impl Session {
             node: address.as_ref().map_or(scene.rules.node.as_str(), |it| &it.node),
             time_ms: scene.unix_ms,
         };
-        effects.wire.format().reply(&mut effects.replies, connecting.id, &Reply::Connect(result));
+        effects.wire.format().reply(
+            &mut effects.replies,
+            connecting.id,
+            &ClientReply::Connect(result),
+        );
         for (channel, publications) in behind {
             effects.push_all(channel, publications, Content::Plain);
         }

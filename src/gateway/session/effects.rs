@@ -14,7 +14,7 @@ use crate::gateway::connection::Connection;
 use crate::gateway::dialect::{Dialect, Rejection};
 use crate::gateway::wire::Wire;
 use crate::protocol::channel::{Channel, ChannelOptions};
-use crate::protocol::client::{Content, PublicationFields, Push, Reply};
+use crate::protocol::client::{ClientReply, Content, PublicationFields, Push};
 use crate::protocol::codes::Disconnect;
 use crate::protocol::message::Publication;
 use crate::traces::OpenSpan;
@@ -114,11 +114,11 @@ impl Effects {
         self.replies.extend_from_slice(message);
     }
 
-    pub(super) fn reply(&mut self, id: u32, reply: &Reply<'_>) {
+    pub(super) fn reply(&mut self, id: u32, reply: &ClientReply<'_>) {
         if let Some(dialect) = &self.dialect {
             let refused = match reply {
-                Reply::Error(code) => dialect.refuse(None, *code, ""),
-                Reply::Refused { code, why } => dialect.refuse(None, *code, why),
+                ClientReply::Error(code) => dialect.refuse(None, *code, ""),
+                ClientReply::Refused { code, why } => dialect.refuse(None, *code, why),
                 _ => return,
             };
             return self.say(&refused);
@@ -185,7 +185,7 @@ impl Effects {
     pub(super) fn refuse(&mut self, id: u32, refusal: CommandRefusal) {
         let code = match refusal.code {
             Code::Error(code) if !self.wire.is_one_way() => {
-                return self.reply(id, &Reply::Refused { code, why: &refusal.why });
+                return self.reply(id, &ClientReply::Refused { code, why: &refusal.why });
             }
             Code::Error(code) => closing(code, refusal.cause),
             Code::Close(code) => code,

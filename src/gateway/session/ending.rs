@@ -2,7 +2,7 @@
 use crate::delivery::event::Recover;
 use crate::protocol::channel::Channel;
 use crate::protocol::client::command::ChannelRequest;
-use crate::protocol::client::{Push, Reply};
+use crate::protocol::client::{ClientReply, Push};
 use crate::protocol::codes::{ErrorCode, Unsubscribe};
 
 use super::{
@@ -36,7 +36,7 @@ impl Session {
                 _ => self.end_own(&channel, scene, effects),
             },
         }
-        effects.reply(id, &Reply::Unsubscribe);
+        effects.reply(id, &ClientReply::Unsubscribe);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use serde_json::value::RawValue;
 
 use crate::hooks::{Backend, Failure, HookAnswer, HookCall, Question, Refused, Verdict};
 use crate::protocol::channel::Channel;
-use crate::protocol::client::Reply;
+use crate::protocol::client::ClientReply;
 use crate::protocol::codes::{Disconnect, ErrorCode};
 
 use super::{CommandRefusal, Effects, Scene, Session};
@@ -113,7 +113,7 @@ impl Effects {
             self.why = error.message.into();
         } else if id != 0 {
             let Refused { code, message, temporary } = &error;
-            self.reply(id, &Reply::Chosen { code: *code, message, temporary: *temporary });
+            self.reply(id, &ClientReply::Chosen { code: *code, message, temporary: *temporary });
         }
     }
 }

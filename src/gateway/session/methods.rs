@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use crate::hooks::{Backend, Question};
-use crate::protocol::client::Reply;
+use crate::protocol::client::ClientReply;
 use crate::protocol::client::command::RpcRequest;
 use crate::protocol::codes::{Disconnect, ErrorCode};
 
@@ -39,7 +39,7 @@ impl Session {
             return Err(CommandRefusal::because(ErrorCode::NotAvailable, why));
         }
         let answer = serde_json::json!({ "node": scene.rules.node.as_str() }).to_string();
-        effects.reply(id, &Reply::Rpc(answer.as_bytes()));
+        effects.reply(id, &ClientReply::Rpc(answer.as_bytes()));
         Ok(())
     }
 
@@ -56,7 +56,7 @@ impl Session {
         if let Some(told) = self.consult(id, backend, question, scene, effects)? {
             let data = told.read(backend, returned)?;
             let silent = || CommandRefusal::because(ErrorCode::Internal, SILENT);
-            effects.reply(id, &Reply::Rpc(&data.ok_or_else(silent)?));
+            effects.reply(id, &ClientReply::Rpc(&data.ok_or_else(silent)?));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! New tokens for what a client has already: its connection, and its subscriptions.
 use crate::delivery::event::Recover;
 use crate::protocol::channel::Channel;
-use crate::protocol::client::Reply;
+use crate::protocol::client::ClientReply;
 use crate::protocol::client::command::{RefreshRequest, SubRefreshRequest};
 use crate::protocol::codes::ErrorCode;
 
@@ -34,7 +34,8 @@ impl Session {
         self.subscriptions.show_anew(&shown, &self.info, scene, effects);
         effects.ends_anew = true;
         let ttl = self.login.lifetime.ttl(false, scene.unix_seconds());
-        effects.reply(id, &Reply::Refresh { client: self.info.client, version: VERSION, ttl });
+        effects
+            .reply(id, &ClientReply::Refresh { client: self.info.client, version: VERSION, ttl });
         Ok(())
     }
 
@@ -91,7 +92,7 @@ impl Session {
             subscription.set_grant(grant.if_any(), effects);
         }
         self.subscriptions.show_anew(&shown, &self.info, scene, effects);
-        effects.reply(id, &Reply::SubRefresh { ttl });
+        effects.reply(id, &ClientReply::SubRefresh { ttl });
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::config::channels::Namespace;
 use crate::config::rights::{Applicant, Denied, Right};
-use crate::delivery::event::{Ask, History, Reply as CoreReply};
+use crate::delivery::event::{Ask, History, Reply};
 use crate::protocol::channel::Channel;
 use crate::protocol::client::command::{ChannelRequest, HistoryRequest};
 use crate::protocol::codes::ErrorCode;
@@ -152,11 +152,11 @@ impl Requester<'_> {
 
 impl HistorySince {
     /// Asks for the history behind the offset, now that the epoch is known.
-    pub(super) fn ask(self, reply: &CoreReply, scene: Scene<'_>) -> Result<Asked, CommandRefusal> {
+    pub(super) fn ask(self, reply: &Reply, scene: Scene<'_>) -> Result<Asked, CommandRefusal> {
         let Self { id, channel, offset, limit, reverse } = self;
         let refused = || CommandRefusal::because(refusal(reply), "");
         let namespace = scene.rules.of(&channel).ok_or_else(refused)?;
-        let CoreReply::Read(answer) = reply else { return Err(refused()) };
+        let Reply::Read(answer) = reply else { return Err(refused()) };
         let Answer::History { position: top, .. } = &**answer else { return Err(refused()) };
         let since = Some(Position { offset, ..*top });
         let ask = Ask::Read(Query::History(page(limit, since, reverse)));

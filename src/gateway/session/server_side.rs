@@ -1,7 +1,7 @@
 //! Subscriptions that the server begins: for the client's token, for its user's record, or by order of the server API.
 use bytes::Bytes;
 
-use crate::delivery::event::{Ask, Recover, Reply as CoreReply};
+use crate::delivery::event::{Ask, Recover, Reply};
 use crate::protocol::channel::Channel;
 use crate::protocol::client::{Content, Push, SubscribeResult};
 use crate::protocol::codes::Disconnect;
@@ -113,7 +113,7 @@ impl Session {
         &mut self,
         channel: Channel,
         attempt: u64,
-        reply: CoreReply,
+        reply: Reply,
         scene: Scene<'_>,
         effects: &mut Effects,
     ) {
@@ -125,7 +125,7 @@ impl Session {
         if *current != attempt {
             return;
         }
-        let CoreReply::Subscribed(Subscribed { position, recovered, publications, user }) = reply
+        let Reply::Subscribed(Subscribed { position, recovered, publications, user }) = reply
         else {
             // It isn't ready, or nobody knows whether it is. Meanwhile the client keeps its position.
             subscription.state = SubscriptionState::Unready { wanted: wanted.clone() };

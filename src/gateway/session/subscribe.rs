@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::config::channels::Namespace;
 use crate::config::rights::Right;
-use crate::delivery::event::{Ask, Recover, Reply as CoreReply};
+use crate::delivery::event::{Ask, Recover, Reply};
 use crate::hooks::{Backend, Question};
 use crate::protocol::channel::Channel;
 use crate::protocol::client::command::{
     FLAG_CHANNEL_COMPACTION, FLAG_REJECT_UNRECOVERED, SubscribeRequest,
 };
-use crate::protocol::client::{Content, Push, Reply, SubscribeResult};
+use crate::protocol::client::{ClientReply, Content, Push, SubscribeResult};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Position;
 use crate::protocol::message::Publication;
@@ -139,7 +139,7 @@ impl Session {
     pub(super) fn subscribed(
         &mut self,
         asked: AskedBy,
-        reply: CoreReply,
+        reply: Reply,
         scene: Scene<'_>,
         effects: &mut Effects,
     ) {
@@ -147,12 +147,12 @@ impl Session {
         let Some(AnsweredCommands { ids, dropped }) = answered else { return };
         let channel = &asked.channel;
         let result = match reply {
-            CoreReply::Subscribed(answer)
+            Reply::Subscribed(answer)
                 if !answer.recovered && asked.reject_unrecovered && asked.was_recovering =>
             {
                 Err(ErrorCode::UnrecoverablePosition)
             }
-            CoreReply::Subscribed(answer) => Ok(answer),
+            Reply::Subscribed(answer) => Ok(answer),
             refused => Err(refusal(&refused)),
         };
         let error = result.as_ref().err().copied();
@@ -160,7 +160,9 @@ impl Session {
             (Ok(answer), Some(subscription)) => {
                 subscription.begin(&ids, channel, asked.was_recovering, answer, scene, effects);
             }
-            (Err(code), _) => ids.iter().for_each(|id| effects.reply(*id, &Reply::Error(code))),
+            (Err(code), _) => {
+                ids.iter().for_each(|id| effects.reply(*id, &ClientReply::Error(code)))
+            }
             (Ok(_), None) => {}
         }
         if dropped || error.is_some() {
@@ -210,7 +212,7 @@ impl ClientSubscription {
             // SDKs use either the first answer or the last.
             let heeded = number == 0 || number == ids.len() - 1;
             let publications = if heeded { with_answer } else { &[] };
-            effects.reply(*id, &Reply::Subscribe(SubscribeResult { publications, ..result }));
+            effects.reply(*id, &ClientReply::Subscribe(SubscribeResult { publications, ..result }));
         }
         let content = if delta { Content::Kept } else { Content::Plain };
         effects.push_all(channel, behind, content);
@@ -237,9 +239,9 @@ impl<'a> Scene<'a> {
 }
 
 /// The error code of a reply that isn't the expected one.
-pub(super) fn refusal(reply: &CoreReply) -> ErrorCode {
+pub(super) fn refusal(reply: &Reply) -> ErrorCode {
     match reply {
-        CoreReply::Failed(code) => *code,
+        Reply::Failed(code) => *code,
         _ => ErrorCode::Internal,
     }
 }

@@ -12,7 +12,7 @@ use super::subscriptions;
 use crate::gateway::backlog::FrameMark;
 use crate::gateway::session::{Sieve, Wishes};
 use crate::gateway::wire::Wire;
-use crate::memory::{Memory, Meter, Part};
+use crate::memory::{Memory, MemoryPart, Meter};
 use crate::protocol::channel::Channel;
 use crate::protocol::message::Message;
 
@@ -59,7 +59,7 @@ impl Choosy {
             kept: HashMap::new(),
             number: 0,
             memory: memory.clone(),
-            meter: memory.meter(Part::Clients),
+            meter: memory.meter(MemoryPart::Clients),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::gateway::connection::ConnectionKey;
 use crate::gateway::rules::Rules;
 use crate::gateway::session::Joined;
 use crate::gateway::wheel::TICKS_PER_SECOND;
-use crate::memory::{Memory, Meter, Part};
+use crate::memory::{Memory, MemoryPart, Meter};
 use crate::ownership::audience::PRESENT_MAX;
 use crate::protocol::channel::Channel;
 use crate::protocol::message::{ClientInfo, Message};
@@ -101,7 +101,7 @@ impl WatchedChannel {
 impl MemberLists {
     pub(super) fn new(memory: &Memory) -> Self {
         let (channels, asked, wanted) = Default::default();
-        Self { channels, asked, wanted, waiting: 0, meter: memory.meter(Part::Clients) }
+        Self { channels, asked, wanted, waiting: 0, meter: memory.meter(MemoryPart::Clients) }
     }
 
     /// Lets a client wait for the list of its channel. Returns whether that is there already.

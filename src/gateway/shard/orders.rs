@@ -14,7 +14,7 @@ use crate::gateway::limits::Allowance;
 use crate::gateway::loads::Load;
 use crate::gateway::moves::Moves;
 use crate::gateway::places::ConnectionPlace;
-use crate::gateway::post::{Letter, Receipt};
+use crate::gateway::post::{PostedCommands, Receipt};
 use crate::gateway::rules::Rules;
 use crate::gateway::stats::GatewayStats;
 use crate::gateway::wire::Wire;
@@ -77,7 +77,7 @@ impl Arrival {
 pub(in crate::gateway) enum ShardOrder<T> {
     Accept(Accepted<T>),
     /// Hand these commands to their connection.
-    Take(Letter, Receipt),
+    Take(PostedCommands, Receipt),
     /// Tell which clients read slowly, among the connections from this place on.
     Search(usize, oneshot::Sender<Looked>),
     /// List some subscribers of this channel.

@@ -7,7 +7,7 @@ use super::Shard;
 use crate::delivery::event::ShardId;
 use crate::gateway::connection::ConnectionKey;
 use crate::gateway::feeds::BODY_BYTES_MAX;
-use crate::gateway::post::{Address, Letter, Receipt};
+use crate::gateway::post::{Address, PostedCommands, Receipt};
 use crate::gateway::refusals::Cause;
 use crate::gateway::socket::Socket;
 use crate::protocol::codes::Disconnect;
@@ -36,7 +36,7 @@ impl Addressees {
     }
 
     /// The connection to which a letter goes.
-    fn of(&self, letter: &Letter) -> Option<ConnectionKey> {
+    fn of(&self, letter: &PostedCommands) -> Option<ConnectionKey> {
         let (key, session) = self.keys.get(&letter.client)?;
         (*session == letter.session).then_some(*key)
     }
@@ -44,7 +44,7 @@ impl Addressees {
 
 impl<S: Socket> Shard<S> {
     /// Hands commands to their connection. One that is about to leave takes none, as over a socket.
-    pub(super) fn take_letter(&mut self, letter: &Letter, receipt: Receipt) {
+    pub(super) fn take_letter(&mut self, letter: &PostedCommands, receipt: Receipt) {
         let now = self.wheel.now();
         let connection = self.addressees.of(letter).and_then(|key| self.connections.open(key));
         let key = connection.filter(|it| it.may_begin(now)).map(|connection| connection.key);

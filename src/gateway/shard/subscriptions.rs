@@ -10,7 +10,7 @@ use crate::gateway::hub::Hub;
 use crate::gateway::rules::Rules;
 use crate::gateway::session::{Joined, Kind};
 use crate::gateway::wire::Wire;
-use crate::memory::{Meter, Part};
+use crate::memory::{MemoryPart, Meter};
 use crate::protocol::channel::Channel;
 
 /// Bytes that a subscription takes beside the name of its channel: in its session, in the hub and in the cores.
@@ -41,7 +41,7 @@ impl ShardSubscriptions {
         Self {
             hub: Hub::default(),
             choosy: Choosy::new(&rules.memory),
-            meter: rules.memory.meter(Part::Clients),
+            meter: rules.memory.meter(MemoryPart::Clients),
             drops: drops(&rules.channels),
         }
     }

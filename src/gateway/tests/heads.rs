@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::rig::{Read, Rig, config, run};
 use crate::gateway::GatewayConfig;
 use crate::gateway::heads::HEAD_BYTES_MAX;
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 
 fn cookies(bytes: usize) -> String {
     format!("Cookie: a={}\r\n", "x".repeat(bytes))
@@ -49,7 +49,7 @@ async fn heads_without_an_end_have_little_memory_and_time() {
             strangers.push(client);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
-        let used = memory.used_by(Part::Arriving);
+        let used = memory.used_by(MemoryPart::Arriving);
         assert!((2 << 20..=4 << 20).contains(&used), "{used}");
         let (answer, _) = rig.handshake("", &cookies(10_000)).await;
         assert!(answer.starts_with("HTTP/1.1 101 "), "nobody is kept out: {answer}");
@@ -58,7 +58,7 @@ async fn heads_without_an_end_have_little_memory_and_time() {
             assert_eq!(client.read().await, Read::End);
         }
         assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
-        assert_eq!(memory.used_by(Part::Arriving), 0);
+        assert_eq!(memory.used_by(MemoryPart::Arriving), 0);
     })
     .await;
 }

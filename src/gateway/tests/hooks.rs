@@ -10,7 +10,7 @@ use crate::config::setting::{Raw, Setting as _};
 use crate::config::{Config, HookList, HookName};
 use crate::gateway::{GatewayConfig, Times};
 use crate::hooks::{HookStats, Hooks};
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 
 /// A node with a hook at the listener. `more`: further fields of the hook.
 fn node(silent: &TcpListener, more: &str) -> Config {
@@ -93,7 +93,7 @@ async fn a_waiting_client_is_held_back_when_it_sends_much() {
         };
         let ended = tokio::time::timeout(Duration::from_secs(5), without_end).await;
         ended.expect_err("its socket is full");
-        let waiting = memory.used_by(Part::Messages);
+        let waiting = memory.used_by(MemoryPart::Messages);
         assert!((100_000..1_500_000).contains(&waiting), "{waiting}");
     })
     .await;

@@ -10,7 +10,7 @@ use crate::gateway::ws::MESSAGE_BYTES_MAX;
 use crate::gateway::{
     CHANNELS_MAX, COMMAND_BYTES_MAX, COMMANDS_BURST, GatewayConfig, HISTORY_BYTES_MAX, REQUESTS_MAX,
 };
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 
 const USER_BYTES_MAX: usize = Bounds::DEFAULT.user_bytes_max as usize;
 
@@ -196,13 +196,13 @@ async fn what_a_client_has_waiting_counts_as_memory() {
         let publish = json!({"id": 3, "publish": {"channel": "chat:a", "data": "x".repeat(100)}});
         client.say(&vec![publish.to_string(); 1_500].join("\n")).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let waiting = memory.used_by(Part::Messages);
+        let waiting = memory.used_by(MemoryPart::Messages);
         assert!((100_000..600_000).contains(&waiting), "{waiting}");
         rig.core.answer_late();
         for _ in 0..1_500 {
             while client.message().await["id"] != 3 {}
         }
-        assert_eq!(memory.used_by(Part::Messages), 0);
+        assert_eq!(memory.used_by(MemoryPart::Messages), 0);
     })
     .await;
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::rig::{Client, Rig, config, run, token};
 use crate::gateway::GatewayConfig;
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 
 const MAX: u64 = 64 << 20;
 /// The share of unfinished messages of strangers, and that of connected clients.
@@ -45,7 +45,7 @@ async fn strangers_who_do_not_finish_make_room_for_others() {
         let mut known = rig.connect("known").await;
         begin(&known).await;
         let mut strangers = strangers(&rig, 60).await;
-        let taken = memory.used_by(Part::Strangers);
+        let taken = memory.used_by(MemoryPart::Strangers);
         assert!(taken > SHARE / 2 && taken <= SHARE + BEGUN as u64, "{taken}");
         assert_eq!(strangers[0].closed().await, 3101);
         // The connect command of an honest one may be long and come in parts.
@@ -95,7 +95,7 @@ async fn a_full_node_keeps_nothing_more_for_clients() {
 async fn what_a_node_keeps_for_a_client_counts_until_it_is_gone() {
     let (config, memory) = limited();
     run(config, async |rig| {
-        let used = || memory.used_by(Part::Clients);
+        let used = || memory.used_by(MemoryPart::Clients);
         let mut client = rig.open("").await;
         let token =
             token(&json!({"sub": "u", "info": "x".repeat(30_000), "meta": "y".repeat(4_000)}));

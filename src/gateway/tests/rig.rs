@@ -13,7 +13,7 @@ use crate::config::channels::{Channels, Namespace};
 use crate::gateway::socket::Socket;
 use crate::gateway::socket::memory::{MemoryDialer, MemoryListener, MemorySocket};
 use crate::gateway::ws::tests::masked;
-use crate::gateway::{Courier, Gateway, GatewayConfig, Letter, Routes, Threads, shards};
+use crate::gateway::{Courier, Gateway, GatewayConfig, PostedCommands, Routes, Threads, shards};
 use crate::mailbox::CoreSender;
 use crate::protocol::ids::Incarnation;
 
@@ -56,7 +56,7 @@ impl Courier for NoOthers {
         Incarnation(1)
     }
 
-    async fn carry(&self, _: Incarnation, _: Letter) -> Option<bool> {
+    async fn carry(&self, _: Incarnation, _: PostedCommands) -> Option<bool> {
         Some(false)
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::rig::{Client, Rig, config, run};
 use crate::config::channels::{Namespace, SlowReader};
 use crate::gateway::{ANSWER_BYTES_MAX, GatewayConfig, HISTORY_BYTES_MAX};
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 
 /// Bytes of a publication in these tests. A socket of the rig holds four.
 const BYTES: usize = 60_000;
@@ -145,14 +145,14 @@ async fn messages_that_come_in_part_count_as_memory() {
             clients.push(client);
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let counted = memory.used_by(Part::Messages);
+        let counted = memory.used_by(MemoryPart::Messages);
         assert!(counted > 18 * 65_536, "{counted}");
         for client in &mut clients {
             client.write(b" ").await;
             assert_eq!(client.ask(json!({"id": 2, "ping": {}})).await["id"], 2);
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let counted = memory.used_by(Part::Messages);
+        let counted = memory.used_by(MemoryPart::Messages);
         assert!(counted < 2 * 65_536, "{counted}");
     })
     .await;
@@ -170,14 +170,14 @@ async fn answers_that_are_not_read_cost_little_and_come_when_they_are() {
             slow.send(history(id)).await;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let unsent = memory.used_by(Part::Unsent) as usize;
+        let unsent = memory.used_by(MemoryPart::Unsent) as usize;
         assert!(unsent > 0 && unsent < 2 * ANSWER_BYTES_MAX, "{unsent} bytes wait");
         assert_eq!(good.ask(history(3)).await["history"]["offset"], 8);
         for id in 1000..1060 {
             assert_eq!(slow.message().await["id"], id);
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let unsent = memory.used_by(Part::Unsent) as usize;
+        let unsent = memory.used_by(MemoryPart::Unsent) as usize;
         assert!(
             unsent < ANSWER_BYTES_MAX / 8,
             "{unsent} bytes, which isn't only what meters round"

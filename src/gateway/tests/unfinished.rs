@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::rig::{Rig, config, run};
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 
 const STRANGER: [u8; 4] = [10, 0, 0, 1];
 const OTHER: [u8; 4] = [10, 0, 0, 2];
@@ -108,12 +108,12 @@ async fn unfinished_requests_take_no_more_memory_than_their_share() {
             clients.push(rig.begin(STRANGER, &request).await);
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let used = memory.used_by(Part::Arriving);
+        let used = memory.used_by(MemoryPart::Arriving);
         assert!((2 << 20..=4 << 20).contains(&used), "{used}");
         let last = clients.last_mut().expect("some").head().await;
         assert!(last.starts_with("HTTP/1.1 503 "), "{last}");
         drop(clients);
-        while memory.used_by(Part::Arriving) > 0 {
+        while memory.used_by(MemoryPart::Arriving) > 0 {
             tokio::task::yield_now().await;
         }
     })

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use tokio::sync::mpsc::Receiver;
 
 use super::*;
-use crate::gatewayworker::keeping::Node;
+use crate::gatewayworker::keeping::ServingNode;
 use crate::gatewayworker::request::ClientChange;
 use crate::mailbox::ShardSender;
 use crate::protocol::ids::Incarnation;
@@ -143,7 +143,8 @@ fn other_settings_apply_to_what_comes_next() {
 #[test]
 fn one_node_publishes_and_it_changes_only_with_the_nodes() {
     let address = |node: u128| format!("10.0.0.{node}:1236").parse().expect("an address");
-    let node = |node: u128| (Incarnation(node), Node { address: address(node), leaves: false });
+    let node =
+        |node: u128| (Incarnation(node), ServingNode { address: address(node), leaves: false });
     let cluster = |nodes: &[u128]| Cluster {
         nodes: nodes.iter().copied().map(node).collect(),
         ..Cluster::default()

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Client, Directory, Name};
+use super::{Directory, ListedClient, Name};
 use crate::gateway::backlog::REPLY_BYTES_MAX;
-use crate::gatewayworker::request::{Field, PhpQuestion, Select, Which};
-use crate::php::Writer;
+use crate::gatewayworker::request::{PhpQuestion, Select, SelectedField, Which};
+use crate::php::PhpWriter;
 
 /// Longest piece of an answer that goes to another node at once.
 const PIECE_BYTES: usize = 512 * 1024;
@@ -69,11 +69,11 @@ impl WrittenEntries {
 #[derive(Default)]
 struct EntryWriter {
     count: u64,
-    writer: Writer,
+    writer: PhpWriter,
 }
 
 impl EntryWriter {
-    fn add(&mut self, client: u32, write: impl FnOnce(&mut Writer)) {
+    fn add(&mut self, client: u32, write: impl FnOnce(&mut PhpWriter)) {
         self.count += 1;
         self.writer.number(client.into());
         write(&mut self.writer);
@@ -140,7 +140,7 @@ impl PhpAnswer {
 
     /// The answer for PHP; `None` if it is too long.
     pub(in crate::gatewayworker) fn write(&self, question: &PhpQuestion<'_>) -> Option<Vec<u8>> {
-        let mut writer = Writer::default();
+        let mut writer = PhpWriter::default();
         match (self, question) {
             (Self::TooLong, _) => return None,
             (
@@ -157,7 +157,7 @@ impl PhpAnswer {
         Some(writer.done()).filter(|answer| answer.len() <= ANSWER_BYTES_MAX)
     }
 
-    fn write_to(&self, writer: &mut Writer) {
+    fn write_to(&self, writer: &mut PhpWriter) {
         match self {
             Self::Value(value) => writer.raw(value),
             Self::Count(count) => writer.number(*count),
@@ -209,8 +209,10 @@ impl Directory {
             }
             PhpQuestion::Session(client) => PhpAnswer::Value(match self.clients.get(client) {
                 None => Bytes::from_static(b"N;"),
-                Some(Client { session, .. }) if session.is_empty() => Bytes::from_static(b"a:0:{}"),
-                Some(Client { session, .. }) => Bytes::copy_from_slice(session),
+                Some(ListedClient { session, .. }) if session.is_empty() => {
+                    Bytes::from_static(b"a:0:{}")
+                }
+                Some(ListedClient { session, .. }) => Bytes::copy_from_slice(session),
             }),
             PhpQuestion::IsOnline(client) => PhpAnswer::Count(self.has(*client).into()),
             PhpQuestion::ClientsOfUser(user) => self.clients_of(user),
@@ -237,15 +239,15 @@ impl Directory {
 
     fn select(&self, select: &Select) -> PhpAnswer {
         let Select { fields, .. } = select;
-        let lacks = |client: &Client| {
+        let lacks = |client: &ListedClient| {
             fields.0.iter().any(|field| match field {
-                Field::Uid => client.user.is_none(),
-                Field::Groups => client.groups.is_empty(),
-                Field::Session => false,
+                SelectedField::Uid => client.user.is_none(),
+                SelectedField::Groups => client.groups.is_empty(),
+                SelectedField::Session => false,
             })
         };
         let (mut complete, mut lacking) = (EntryWriter::default(), EntryWriter::default());
-        let mut add = |number: u32, client: &Client| {
+        let mut add = |number: u32, client: &ListedClient| {
             let entries = if lacks(client) { &mut lacking } else { &mut complete };
             entries.add(number, |writer| {
                 writer.array(fields.0.iter(), |writer, field| write_field(writer, client, *field));
@@ -278,16 +280,16 @@ fn sessions<'a>(clients: impl Iterator<Item = (u32, &'a [u8])>) -> PhpAnswer {
     PhpAnswer::Entries { complete: complete.done(), lacking: WrittenEntries::default() }
 }
 
-fn write_field(writer: &mut Writer, client: &Client, field: Field) {
+fn write_field(writer: &mut PhpWriter, client: &ListedClient, field: SelectedField) {
     match field {
-        Field::Uid => {
+        SelectedField::Uid => {
             writer.text(b"uid");
             match &client.user {
                 Some(user) => writer.text(user),
                 None => writer.null(),
             }
         }
-        Field::Groups => {
+        SelectedField::Groups => {
             writer.text(b"groups");
             if client.groups.is_empty() {
                 return writer.null();
@@ -297,7 +299,7 @@ fn write_field(writer: &mut Writer, client: &Client, field: Field) {
                 writer.text(group);
             });
         }
-        Field::Session => {
+        SelectedField::Session => {
             writer.text(b"session");
             writer.text(&client.session);
         }

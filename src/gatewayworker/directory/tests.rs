@@ -111,7 +111,7 @@ fn a_session_is_taken_as_it_is_or_merged() {
     ask(&mut directory, 9, 1, r#"a:1:{s:1:"y";i:2;}"#);
     assert_eq!(directory.session(1), br#"a:2:{s:1:"x";i:1;s:1:"y";i:2;}"#);
     let refused = directory.change(1, ClientChange::UpdateSession(b"noise"));
-    assert!(matches!(refused, Err(Refusal::Session(_))), "{refused:?}");
+    assert!(matches!(refused, Err(RefusedChange::Session(_))), "{refused:?}");
     assert_eq!(directory.remove(1).map(|session| session.len()), Some(30));
 }
 
@@ -120,12 +120,12 @@ fn limits_hold() {
     let mut directory = three();
     let long = vec![b'x'; NAME_BYTES_MAX + 1];
     for (change, refusal) in [
-        (ClientChange::BindUser(b""), Refusal::NoName),
-        (ClientChange::Join(b"0"), Refusal::NoName),
-        (ClientChange::Join(&long), Refusal::LongName(long.len())),
+        (ClientChange::BindUser(b""), RefusedChange::NoName),
+        (ClientChange::Join(b"0"), RefusedChange::NoName),
+        (ClientChange::Join(&long), RefusedChange::LongName(long.len())),
         (
             ClientChange::SetSession(&vec![b'x'; SESSION_BYTES_MAX + 1]),
-            Refusal::LongSession(SESSION_BYTES_MAX + 1),
+            RefusedChange::LongSession(SESSION_BYTES_MAX + 1),
         ),
     ] {
         assert_eq!(directory.change(1, change), Err(refusal));
@@ -133,7 +133,7 @@ fn limits_hold() {
     for group in 0..GROUPS_MAX {
         assert_eq!(directory.change(3, ClientChange::Join(format!("g{group}").as_bytes())), Ok(()));
     }
-    assert_eq!(directory.change(3, ClientChange::Join(b"one more")), Err(Refusal::Groups));
+    assert_eq!(directory.change(3, ClientChange::Join(b"one more")), Err(RefusedChange::Groups));
     assert_eq!(directory.change(3, ClientChange::Join(b"g0")), Ok(()), "it is in this one already");
 }
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Hall;
 use super::writes::Writes;
-use crate::gatewayworker::keeping::Known;
+use crate::gatewayworker::keeping::KeptClient;
 
 /// How long a client waits for a worker.
 pub(super) const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub(super) struct Absence {
     /// When the first one came back.
     over: Option<Instant>,
     /// Clients of this node that are gone, and of which no worker has heard.
-    pub(super) gone: BTreeMap<u32, Known>,
+    pub(super) gone: BTreeMap<u32, KeptClient>,
     /// `onClose` for clients of siblings.
     closes: Vec<(u32, Bytes)>,
     /// The memory that these take.
@@ -43,7 +43,7 @@ impl Absence {
 
     /// Keeps a client's `onClose` until there is a worker for it. The keeper goes on knowing the client, and sees to it
     /// if this node dies. False if there is no room.
-    pub(super) fn keep_gone(&mut self, known: Known, writes: &mut Writes) -> bool {
+    pub(super) fn keep_gone(&mut self, known: KeptClient, writes: &mut Writes) -> bool {
         self.since.get_or_insert_with(Instant::now);
         let may = self.may_keep(known.bytes(), writes);
         if may {

@@ -4,7 +4,7 @@ use tokio::net::TcpStream;
 
 /// See the module.
 #[derive(Default)]
-pub(super) struct Arrivals(system::Watch);
+pub(super) struct Arrivals(system::SocketWatch);
 
 impl Arrivals {
     /// Watches the socket of a link.
@@ -35,19 +35,19 @@ mod system {
     use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
     use tokio::net::TcpStream;
 
-    pub(super) struct Watch {
+    pub(super) struct SocketWatch {
         /// `None` if the system has refused something.
         epoll: Option<OwnedFd>,
         events: Vec<Event>,
     }
 
-    impl Default for Watch {
+    impl Default for SocketWatch {
         fn default() -> Self {
             Self { epoll: epoll::create(CreateFlags::CLOEXEC).ok(), events: Vec::new() }
         }
     }
 
-    impl Watch {
+    impl SocketWatch {
         pub(super) fn add(&mut self, link: u64, socket: &TcpStream) {
             let Some(epoll) = &self.epoll else { return };
             if epoll::add(epoll, socket, EventData::new_u64(link), EventFlags::IN).is_err() {
@@ -79,9 +79,9 @@ mod system {
     use tokio::net::TcpStream;
 
     #[derive(Default)]
-    pub(super) struct Watch;
+    pub(super) struct SocketWatch;
 
-    impl Watch {
+    impl SocketWatch {
         pub(super) fn add(&mut self, _link: u64, _socket: &TcpStream) {}
 
         pub(super) fn remove(&self, _socket: &TcpStream) {}

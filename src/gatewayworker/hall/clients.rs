@@ -14,7 +14,7 @@ use super::End;
 use super::writes::Writes;
 use crate::gateway::socket::Socket;
 use crate::gateway::{Cause, Pass};
-use crate::gatewayworker::Settings;
+use crate::gatewayworker::GatewayWorkerSettings;
 use crate::gatewayworker::frame::ClientOrigin;
 use crate::gatewayworker::pipe::Pipe;
 use crate::gatewayworker::router::Chosen;
@@ -33,7 +33,7 @@ pub(super) const FAREWELL_TIMEOUT: Duration = Duration::from_secs(5);
 /// See the module.
 #[derive(Default)]
 pub(super) struct Clients {
-    pub(super) all: HashMap<u32, Client>,
+    pub(super) all: HashMap<u32, HallClient>,
     /// Clients before the end of their handshakes.
     pub(super) strangers: Strangers<u32>,
     /// Held by each refused client that may still read why.
@@ -43,7 +43,7 @@ pub(super) struct Clients {
 }
 
 /// A client's connection.
-pub(super) struct Client {
+pub(super) struct HallClient {
     pub(super) number: u32,
     pub(super) from: SocketAddr,
     pub(super) came: Instant,
@@ -71,7 +71,7 @@ pub(super) enum ClientStage {
     Leaving,
 }
 
-impl Client {
+impl HallClient {
     pub(super) fn is_open(&self) -> bool {
         self.stage == ClientStage::Open
     }
@@ -80,8 +80,8 @@ impl Client {
         self.stage == ClientStage::Leaving
     }
 
-    pub(super) fn origin(&self, settings: &Settings) -> ClientOrigin {
-        let Settings { node, port, .. } = *settings;
+    pub(super) fn origin(&self, settings: &GatewayWorkerSettings) -> ClientOrigin {
+        let GatewayWorkerSettings { node, port, .. } = *settings;
         ClientOrigin { node, port, from: self.from, client: self.number }
     }
 
@@ -108,7 +108,7 @@ impl Client {
 
 impl Clients {
     pub(super) fn add(&mut self, number: u32, socket: &Rc<TcpStream>, from: SocketAddr) {
-        let client = Client {
+        let client = HallClient {
             number,
             from,
             came: Instant::now(),
@@ -151,7 +151,7 @@ impl Clients {
     }
 
     /// Removes a client, whose connection ends.
-    pub(super) fn remove(&mut self, number: u32, writes: &mut Writes) -> Option<Client> {
+    pub(super) fn remove(&mut self, number: u32, writes: &mut Writes) -> Option<HallClient> {
         let is_stranger = self.strangers.remove(number);
         let mut client = self.all.remove(&number)?;
         writes.count(&mut client.pipe.counted, 0);

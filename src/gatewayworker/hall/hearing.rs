@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::absence::WORKER_TIMEOUT;
-use super::clients::{Client, ClientStage, FAREWELL_TIMEOUT};
+use super::clients::{ClientStage, FAREWELL_TIMEOUT, HallClient};
 use super::opening::shake_hands;
 use super::orders::AT_ONCE_BYTES;
 use super::{End, Hall, HallRef, keep_alive, turn};
@@ -19,7 +19,7 @@ use crate::gateway::ws::{self, Flow, Incoming, SizedDecoder, WsError};
 use crate::gatewayworker::frame::{
     FRAME_BYTES_MAX, Form, HEAD_BYTES, ON_CLOSE, ON_CONNECT, ON_MESSAGE,
 };
-use crate::gatewayworker::keeping::Known;
+use crate::gatewayworker::keeping::KeptClient;
 use crate::gatewayworker::router::Server;
 use crate::gatewayworker::siblings::Word;
 use crate::gatewayworker::strangers::STRANGERS_MAX;
@@ -60,7 +60,7 @@ pub(in crate::gatewayworker) async fn until(hall: &HallRef, is_so: impl Fn(&Hall
 /// Reads from a client until it is gone.
 async fn read(hall: HallRef, socket: Rc<TcpStream>, number: u32) {
     let mut decoder = MessageDecoder::default();
-    let is_new = |client: &Client| !client.announced;
+    let is_new = |client: &HallClient| !client.announced;
     if hall.borrow().clients.all.get(&number).is_some_and(is_new) {
         let _late = timeout(WORKER_TIMEOUT, until(&hall, Hall::has_workers)).await;
         turn(&hall, |hall| hall.announce(number));
@@ -148,7 +148,7 @@ impl Hall {
 
     /// Handles what came from a client.
     fn hear(&mut self, number: u32, decoder: &mut MessageDecoder, read: io::Result<&mut [u8]>) {
-        let leaves = self.clients.all.get(&number).is_none_or(Client::is_leaving);
+        let leaves = self.clients.all.get(&number).is_none_or(HallClient::is_leaving);
         let bytes = match read {
             Ok([]) => return self.lose_client(number),
             Ok(_) if leaves => return,
@@ -170,7 +170,7 @@ impl Hall {
     }
 
     fn take(&mut self, number: u32, incoming: &Incoming<'_>) -> Flow {
-        if !self.clients.all.get(&number).is_some_and(Client::is_open) {
+        if !self.clients.all.get(&number).is_some_and(HallClient::is_open) {
             return Flow::Stop;
         }
         let message = match incoming {
@@ -256,7 +256,7 @@ impl Hall {
         match self.links.router.server(&mut client.worker, &self.siblings) {
             None if client.announced => {
                 let (port, from) = (self.settings.port, client.from);
-                let known = Known { client: number, port, from, session: session.into() };
+                let known = KeptClient { client: number, port, from, session: session.into() };
                 if !self.absence.keep_gone(known, &mut self.writes) {
                     self.reports.note(number);
                 }

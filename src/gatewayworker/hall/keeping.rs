@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::writes::Writes;
 use super::{Hall, HallRef, turn};
-use crate::gatewayworker::keeping::{Cluster, Keeper, Known, Report, Step, Telling};
+use crate::gatewayworker::keeping::{Cluster, Keeper, KeeperStep, KeptClient, Report, Telling};
 use crate::gatewayworker::letter::Letter;
 use crate::protocol::ids::Incarnation;
 use crate::tasks;
@@ -30,7 +30,7 @@ const TOLD_AT_ONCE: usize = 64;
 
 /// The reports to this node's keeper, and the signals for those who wait for them.
 #[derive(Default)]
-pub(super) struct Reports {
+pub(super) struct KeeperReports {
     telling: Telling,
     /// Tells that there is something for the keeper.
     changed: Rc<Notify>,
@@ -38,7 +38,7 @@ pub(super) struct Reports {
     reported: Rc<Notify>,
 }
 
-impl Reports {
+impl KeeperReports {
     /// Has the keeper told of this client.
     pub(super) fn note(&mut self, client: u32) {
         if self.telling.note(client) {
@@ -133,14 +133,14 @@ pub(in crate::gatewayworker) async fn inherit(
         };
         for (dead, step) in steps {
             match step {
-                Step::Wait => {}
-                Step::Ask(nodes, turn) => nodes.into_iter().for_each(|node| {
+                KeeperStep::Wait => {}
+                KeeperStep::Ask(nodes, turn) => nodes.into_iter().for_each(|node| {
                     tasks::here::errand(
                         "news of the dead",
                         ask_to_tell(hall.clone(), node, dead, turn),
                     );
                 }),
-                Step::Tell(address, clients) => {
+                KeeperStep::Tell(address, clients) => {
                     tracing::info!(node = %address, clients = clients.len(), "gatewayworker.node_died");
                     let told = tell_of_the_dead(hall.clone(), address, clients);
                     tasks::here::errand("news of the dead", told);
@@ -158,12 +158,12 @@ async fn ask_to_tell(hall: HallRef, node: Incarnation, dead: Incarnation, turn: 
     }
 }
 
-async fn tell_of_the_dead(hall: HallRef, node: SocketAddrV4, clients: Vec<Known>) {
+async fn tell_of_the_dead(hall: HallRef, node: SocketAddrV4, clients: Vec<KeptClient>) {
     let mut told = 0;
     while told < clients.len() {
         let some = clients[told..].iter().take(TOLD_AT_ONCE);
         let now = turn(&hall, |hall| {
-            let taken = |client: &&Known| {
+            let taken = |client: &&KeptClient| {
                 let turn = client.client as usize;
                 let server = hall.links.server_with_time(turn, &hall.siblings);
                 let event = || client.close_event(node);
@@ -190,7 +190,7 @@ impl Hall {
                 return absence.gone.get(&number).cloned();
             };
             let session = Bytes::copy_from_slice(directory.session(number));
-            Some(Known { client: number, port: settings.port, from: client.from, session })
+            Some(KeptClient { client: number, port: settings.port, from: client.from, session })
         })
     }
 

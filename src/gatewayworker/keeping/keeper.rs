@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Cluster, Known, Report};
+use super::{Cluster, KeptClient, Report};
 use crate::mutant::{Rule, without};
 use crate::protocol::ids::Incarnation;
 
@@ -37,7 +37,7 @@ struct KeptNode {
     /// See [`Report::turn`].
     turn: u64,
     whole: bool,
-    clients: BTreeMap<u32, Known>,
+    clients: BTreeMap<u32, KeptClient>,
     /// The memory that they take.
     bytes: usize,
     /// Whether the node was leaving when it was seen last.
@@ -56,13 +56,13 @@ struct Mourned {
 
 /// The next thing to do about a dead node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum KeeperStep {
     /// Nothing yet.
     Wait,
     /// To ask these nodes, and to tell them the turn in which this one became the keeper.
     Ask(Vec<Incarnation>, u64),
     /// To tell workers that these clients are gone. The address is that at which they reached the node.
-    Tell(SocketAddrV4, Vec<Known>),
+    Tell(SocketAddrV4, Vec<KeptClient>),
 }
 
 impl Keeper {
@@ -110,7 +110,7 @@ impl Keeper {
         cluster: &Cluster,
         me: Incarnation,
         now: Instant,
-    ) -> Vec<(Incarnation, Step)> {
+    ) -> Vec<(Incarnation, KeeperStep)> {
         let looked = self.looked.replace(now);
         if looked.is_some_and(|looked| now.duration_since(looked) >= STANDSTILL) {
             self.nodes.values_mut().for_each(|kept| kept.missing_since = None);
@@ -151,19 +151,19 @@ impl Keeper {
         cluster: &Cluster,
         me: Incarnation,
         now: Instant,
-    ) -> Option<Step> {
+    ) -> Option<KeeperStep> {
         let mourned = self.mourned.get_mut(&dead)?;
         if now.duration_since(mourned.since) < MOURNING_PAUSE {
-            return Some(Step::Wait);
+            return Some(KeeperStep::Wait);
         }
         let others = cluster.nodes.keys().filter(|node| **node != me);
         let open = others.filter(|node| !mourned.agree.contains(node)).copied().collect::<Vec<_>>();
         if !open.is_empty() && !without(Rule::OneNodeMourns) {
-            return Some(Step::Ask(open, mourned.kept.turn));
+            return Some(KeeperStep::Ask(open, mourned.kept.turn));
         }
         let Mourned { kept, .. } = self.mourned.remove(&dead)?;
         self.note_told(dead);
-        Some(Step::Tell(kept.address, kept.clients.into_values().collect()))
+        Some(KeeperStep::Tell(kept.address, kept.clients.into_values().collect()))
     }
 
     fn note_told(&mut self, dead: Incarnation) {

@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
-use super::{Cluster, Known, Report};
+use super::{Cluster, KeptClient, Report};
 use crate::protocol::ids::Incarnation;
 
 /// About how many bytes of clients go into one letter.
@@ -49,7 +49,7 @@ impl Telling {
     pub fn next(
         &mut self,
         address: SocketAddrV4,
-        know: impl Fn(u32) -> Option<Known>,
+        know: impl Fn(u32) -> Option<KeptClient>,
     ) -> Option<(Incarnation, Report)> {
         let keeper = self.keeper?;
         if let Some(letter) = self.changes.letter(address, know) {
@@ -98,7 +98,7 @@ impl Changes {
     fn letter(
         &mut self,
         node: SocketAddrV4,
-        know: impl Fn(u32) -> Option<Known>,
+        know: impl Fn(u32) -> Option<KeptClient>,
     ) -> Option<Report> {
         if !self.anew && self.clients.is_empty() {
             return None;
@@ -110,7 +110,7 @@ impl Changes {
         {
             match know(client) {
                 Some(known) => {
-                    bytes += size_of::<Known>() + known.session.len();
+                    bytes += size_of::<KeptClient>() + known.session.len();
                     here.push(known);
                 }
                 None => {

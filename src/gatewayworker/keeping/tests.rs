@@ -19,7 +19,7 @@ const HERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 1236);
 fn cluster(nodes: &[(u128, u8, bool)], dead: &[u128]) -> Cluster {
     let node = |&(node, host, leaves): &(u128, u8, bool)| {
         let address = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, host), 1236);
-        (Incarnation(node), Node { address, leaves })
+        (Incarnation(node), ServingNode { address, leaves })
     };
     Cluster {
         nodes: nodes.iter().map(node).collect(),
@@ -29,21 +29,25 @@ fn cluster(nodes: &[(u128, u8, bool)], dead: &[u128]) -> Cluster {
     }
 }
 
-fn known(client: u32, session: usize) -> Known {
+fn known(client: u32, session: usize) -> KeptClient {
     let from = "192.0.2.1:5".parse().expect("an address");
-    Known { client, port: 8282, from, session: vec![b's'; session].into() }
+    KeptClient { client, port: 8282, from, session: vec![b's'; session].into() }
 }
 
-fn report(anew: bool, whole: bool, here: Vec<Known>) -> Report {
+fn report(anew: bool, whole: bool, here: Vec<KeptClient>) -> Report {
     report_of(1, anew, whole, here)
 }
 
-fn report_of(turn: u64, anew: bool, whole: bool, here: Vec<Known>) -> Report {
+fn report_of(turn: u64, anew: bool, whole: bool, here: Vec<KeptClient>) -> Report {
     Report { node: HERE, turn, anew, whole, gone: vec![], here }
 }
 
 /// The clients of which the keeper tells within two seconds. Other nodes agree.
-fn told(keeper: &mut Keeper, cluster: &Cluster, now: Instant) -> Vec<(SocketAddrV4, Vec<Known>)> {
+fn told(
+    keeper: &mut Keeper,
+    cluster: &Cluster,
+    now: Instant,
+) -> Vec<(SocketAddrV4, Vec<KeptClient>)> {
     told_within(Duration::from_secs(2), keeper, cluster, now)
 }
 
@@ -52,14 +56,16 @@ fn told_within(
     keeper: &mut Keeper,
     cluster: &Cluster,
     from: Instant,
-) -> Vec<(SocketAddrV4, Vec<Known>)> {
+) -> Vec<(SocketAddrV4, Vec<KeptClient>)> {
     let (mut told, mut now) = (Vec::new(), from);
     while now < from + time {
         for (dead, step) in keeper.look(cluster, ME, now) {
             match step {
-                Step::Wait => {}
-                Step::Ask(nodes, _) => nodes.iter().for_each(|by| keeper.answered(*by, dead, true)),
-                Step::Tell(address, clients) => told.push((address, clients)),
+                KeeperStep::Wait => {}
+                KeeperStep::Ask(nodes, _) => {
+                    nodes.iter().for_each(|by| keeper.answered(*by, dead, true))
+                }
+                KeeperStep::Tell(address, clients) => told.push((address, clients)),
             }
         }
         now += Duration::from_millis(100);
@@ -84,7 +90,7 @@ fn the_keeper_is_the_next_node() {
 fn workers_hear_of_addresses_that_they_can_reach() {
     let address = |text: &str| text.parse::<SocketAddrV4>().expect("an address");
     let (own, far) = (address("127.0.0.1:1236"), address("10.0.0.2:1236"));
-    let node = |(number, address)| (Incarnation(number), Node { address, leaves: false });
+    let node = |(number, address)| (Incarnation(number), ServingNode { address, leaves: false });
     let nodes = [(1, own), (2, own), (3, far)].map(node).into();
     let cluster = Cluster { nodes, ..Cluster::default() };
     assert_eq!(cluster.addresses(own), [own, far].into());
@@ -156,7 +162,7 @@ proptest! {
         let (mut clients, mut telling) = (HashMap::new(), Telling::default());
         let mut keeper = Keeper::default();
         telling.set_cluster(&both, NODE, [].into_iter());
-        let mut tell = |telling: &mut Telling, clients: &HashMap<u32, Known>, most| {
+        let mut tell = |telling: &mut Telling, clients: &HashMap<u32, KeptClient>, most| {
             for _ in 0..most {
                 let next = telling.next(HERE, |client| clients.get(&client).cloned());
                 let Some((to, report)) = next else { return };
@@ -184,7 +190,7 @@ proptest! {
         tell(&mut telling, &clients, usize::MAX);
         prop_assert!(telling.is_done());
         let told = told(&mut keeper, &cluster(&[(2, 2, false)], &[1]), Instant::now());
-        let mut there: Vec<Known> = clients.into_values().collect();
+        let mut there: Vec<KeptClient> = clients.into_values().collect();
         there.sort_by_key(|known| known.client);
         prop_assert_eq!(told, vec![(HERE, there)]);
     }

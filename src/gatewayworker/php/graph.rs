@@ -20,11 +20,11 @@ pub(in crate::gatewayworker) struct Unreadable {
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::gatewayworker) struct Graph<'a> {
     /// Value N is at N - 1.
-    pub(super) values: Vec<Value<'a>>,
+    pub(super) values: Vec<GraphValue<'a>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Value<'a> {
+pub(super) enum GraphValue<'a> {
     /// A value that contains no others, as it is written.
     Plain(&'a [u8]),
     /// An array, or an object if it has a class.
@@ -34,11 +34,11 @@ pub(super) enum Value<'a> {
 }
 
 /// Keys, as they are written, and where their values are.
-pub(super) type Entries<'a> = Vec<(&'a [u8], Place)>;
+pub(super) type Entries<'a> = Vec<(&'a [u8], ValuePlace)>;
 
 /// Where the value of an entry is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ValuePlace {
     /// Here; its number.
     Here(usize),
     /// A reference to the value with this number.
@@ -47,17 +47,17 @@ pub(super) enum Place {
 
 impl<'a> Graph<'a> {
     pub(in crate::gatewayworker) fn read(text: &'a [u8]) -> Result<Self, Unreadable> {
-        let mut reader = Reader { cursor: PhpCursor::new(text), values: Vec::new() };
+        let mut reader = GraphReader { cursor: PhpCursor::new(text), values: Vec::new() };
         let read = reader.value(0);
-        let whole = read == Some(Place::Here(1)) && reader.cursor.peek().is_none();
+        let whole = read == Some(ValuePlace::Here(1)) && reader.cursor.peek().is_none();
         let count = reader.values.len();
         let sound = |number: &usize| (1..=count).contains(number);
         let linked = reader.values.iter().all(|value| match value {
-            Value::Plain(_) => true,
-            Value::Same(number) => sound(number),
-            Value::Many { entries, .. } => entries.iter().all(|(_, place)| match place {
-                Place::Here(_) => true,
-                Place::Elsewhere(number) => sound(number),
+            GraphValue::Plain(_) => true,
+            GraphValue::Same(number) => sound(number),
+            GraphValue::Many { entries, .. } => entries.iter().all(|(_, place)| match place {
+                ValuePlace::Here(_) => true,
+                ValuePlace::Elsewhere(number) => sound(number),
             }),
         });
         match whole && linked {
@@ -66,52 +66,53 @@ impl<'a> Graph<'a> {
         }
     }
 
-    pub(super) fn value(&self, number: usize) -> &Value<'a> {
+    pub(super) fn value(&self, number: usize) -> &GraphValue<'a> {
         &self.values[number - 1]
     }
 
     /// The entries of a value, if it is an array.
-    pub(super) fn array(&self, place: Place) -> Option<(usize, &Entries<'a>)> {
-        let (Place::Here(number) | Place::Elsewhere(number)) = place;
+    pub(super) fn array(&self, place: ValuePlace) -> Option<(usize, &Entries<'a>)> {
+        let (ValuePlace::Here(number) | ValuePlace::Elsewhere(number)) = place;
         match self.value(number) {
-            Value::Many { class: None, entries } => Some((number, entries)),
+            GraphValue::Many { class: None, entries } => Some((number, entries)),
             _ => None,
         }
     }
 }
 
-struct Reader<'a> {
+struct GraphReader<'a> {
     cursor: PhpCursor<'a>,
-    values: Vec<Value<'a>>,
+    values: Vec<GraphValue<'a>>,
 }
 
-impl<'a> Reader<'a> {
-    fn value(&mut self, depth: usize) -> Option<Place> {
+impl<'a> GraphReader<'a> {
+    fn value(&mut self, depth: usize) -> Option<ValuePlace> {
         let (from, kind) = (self.cursor.at(), self.cursor.peek()?);
         if kind == b'R' {
-            return Some(Place::Elsewhere(self.cursor.link()?));
+            return Some(ValuePlace::Elsewhere(self.cursor.link()?));
         }
         // Takes the number before the values in it do.
         let number = self.values.len() + 1;
-        self.values.push(Value::Plain(b""));
+        self.values.push(GraphValue::Plain(b""));
         let value = match kind {
-            b'r' => Value::Same(self.cursor.link()?),
+            b'r' => GraphValue::Same(self.cursor.link()?),
             b'a' => {
                 self.cursor.skip(b"a:")?;
-                Value::Many { class: None, entries: self.entries(depth)? }
+                GraphValue::Many { class: None, entries: self.entries(depth)? }
             }
-            b'O' => {
-                Value::Many { class: Some(self.cursor.class()?), entries: self.entries(depth)? }
-            }
+            b'O' => GraphValue::Many {
+                class: Some(self.cursor.class()?),
+                entries: self.entries(depth)?,
+            },
             b'C' => {
                 self.cursor.class()?;
                 self.cursor.braced()?;
-                Value::Plain(self.cursor.since(from))
+                GraphValue::Plain(self.cursor.since(from))
             }
-            _ => Value::Plain(self.cursor.plain()?),
+            _ => GraphValue::Plain(self.cursor.plain()?),
         };
         self.values[number - 1] = value;
-        Some(Place::Here(number))
+        Some(ValuePlace::Here(number))
     }
 
     /// `COUNT:{KEY VALUE …}`
@@ -138,12 +139,17 @@ mod tests {
         let text =
             br#"a:4:{i:0;O:3:"Foo":1:{s:1:"x";i:5;}s:1:"a";r:2;s:1:"b";R:3;i:1;C:1:"B":3:{";}}}"#;
         let graph = Graph::read(text).expect("a value");
-        let (_, entries) = graph.array(Place::Here(1)).expect("an array");
+        let (_, entries) = graph.array(ValuePlace::Here(1)).expect("an array");
         let places: Vec<_> = entries.iter().map(|(_, place)| *place).collect();
-        let expected = [Place::Here(2), Place::Here(4), Place::Elsewhere(3), Place::Here(5)];
+        let expected = [
+            ValuePlace::Here(2),
+            ValuePlace::Here(4),
+            ValuePlace::Elsewhere(3),
+            ValuePlace::Here(5),
+        ];
         assert_eq!(places, expected);
-        assert_eq!(graph.value(4), &Value::Same(2));
-        assert_eq!(graph.value(5), &Value::Plain(br#"C:1:"B":3:{";}}"#));
+        assert_eq!(graph.value(4), &GraphValue::Same(2));
+        assert_eq!(graph.value(5), &GraphValue::Plain(br#"C:1:"B":3:{";}}"#));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Turns a serialized value into JSON. PHP code may send an array as a message, and clients get it so.
 use std::borrow::Cow;
 
-use super::graph::{DEPTH_MAX, Entries, Graph, Place, Value};
+use super::graph::{DEPTH_MAX, Entries, Graph, GraphValue, ValuePlace};
 use crate::gatewayworker::frame::FRAME_BYTES_MAX;
 
 /// Longest JSON: no message is longer. An object that is there again and again could make more of a short text.
@@ -43,10 +43,10 @@ impl<'a> JsonWriter<'a> {
         }
         self.depth += 1;
         match self.graph.value(number) {
-            Value::Plain(text) => self.plain(text),
-            Value::Many { class: None, entries } => self.array(entries),
-            Value::Many { class: Some(class), entries } => self.object(class, entries),
-            Value::Same(number) => self.value(*number),
+            GraphValue::Plain(text) => self.plain(text),
+            GraphValue::Many { class: None, entries } => self.array(entries),
+            GraphValue::Many { class: Some(class), entries } => self.object(class, entries),
+            GraphValue::Same(number) => self.value(*number),
         }?;
         self.depth -= 1;
         Some(())
@@ -86,10 +86,10 @@ impl<'a> JsonWriter<'a> {
         Some(())
     }
 
-    fn place(&mut self, place: Place) -> Option<()> {
+    fn place(&mut self, place: ValuePlace) -> Option<()> {
         match place {
-            Place::Here(number) => self.value(number),
-            Place::Elsewhere(_) => None,
+            ValuePlace::Here(number) => self.value(number),
+            ValuePlace::Elsewhere(_) => None,
         }
     }
 

@@ -2,24 +2,28 @@
 //! the first, and where both have an array, its entries do so. References and repeated objects stay what they are.
 use std::collections::HashMap;
 
-use super::graph::{Graph, Place, Unreadable, Value};
-use crate::php::Writer;
+use super::graph::{Graph, GraphValue, Unreadable, ValuePlace};
+use crate::php::PhpWriter;
 
 /// `onto` with the entries of `new`. A value that isn't an array is replaced as a whole.
 pub(in crate::gatewayworker) fn merge(onto: &[u8], new: &[u8]) -> Result<Vec<u8>, Unreadable> {
     let graphs = [Graph::read(onto)?, Graph::read(new)?];
-    let mut merging =
-        Merging { graphs: &graphs, writer: Writer::default(), written: HashMap::new(), count: 0 };
-    merging.both(Place::Here(1), Place::Here(1));
+    let mut merging = Merging {
+        graphs: &graphs,
+        writer: PhpWriter::default(),
+        written: HashMap::new(),
+        count: 0,
+    };
+    merging.both(ValuePlace::Here(1), ValuePlace::Here(1));
     Ok(merging.writer.done())
 }
 
 /// A value: which graph has it, and where.
-type Of = (usize, Place);
+type Of = (usize, ValuePlace);
 
 struct Merging<'a> {
     graphs: &'a [Graph<'a>; 2],
-    writer: Writer,
+    writer: PhpWriter,
     /// The numbers of the values that are written, by graph and number there.
     written: HashMap<(usize, usize), usize>,
     /// How many values are written.
@@ -28,7 +32,7 @@ struct Merging<'a> {
 
 impl Merging<'_> {
     /// Writes what two values become.
-    fn both(&mut self, onto: Place, new: Place) {
+    fn both(&mut self, onto: ValuePlace, new: ValuePlace) {
         let [graph, newer] = self.graphs;
         let (Some((old, before)), Some((number, after))) = (graph.array(onto), newer.array(new))
         else {
@@ -41,8 +45,8 @@ impl Merging<'_> {
         self.count += 1;
         self.written.insert((0, old), self.count);
         self.written.insert((1, number), self.count);
-        let replaced: HashMap<&[u8], Place> = after.iter().copied().collect();
-        let known: HashMap<&[u8], Place> = before.iter().copied().collect();
+        let replaced: HashMap<&[u8], ValuePlace> = after.iter().copied().collect();
+        let known: HashMap<&[u8], ValuePlace> = before.iter().copied().collect();
         let added = after.iter().filter(|(key, _)| !known.contains_key(key));
         let entries: Vec<_> = before.iter().chain(added).collect();
         self.writer.raw(format!("a:{}:{{", entries.len()).as_bytes());
@@ -60,12 +64,12 @@ impl Merging<'_> {
     /// Writes a value of one graph.
     fn one(&mut self, (graph, place): Of) {
         let (number, link) = match place {
-            Place::Here(number) => match self.graphs[graph].value(number) {
-                Value::Same(other) => (*other, 'r'),
-                Value::Many { class: Some(_), .. } => (number, 'r'),
+            ValuePlace::Here(number) => match self.graphs[graph].value(number) {
+                GraphValue::Same(other) => (*other, 'r'),
+                GraphValue::Many { class: Some(_), .. } => (number, 'r'),
                 _ => (number, 'R'),
             },
-            Place::Elsewhere(number) => (number, 'R'),
+            ValuePlace::Elsewhere(number) => (number, 'R'),
         };
         if let Some(written) = self.written.get(&(graph, number)) {
             self.count += usize::from(link == 'r');
@@ -75,10 +79,10 @@ impl Merging<'_> {
         self.count += 1;
         self.written.insert((graph, number), self.count);
         match self.graphs[graph].value(number) {
-            Value::Plain(text) => self.writer.raw(text),
+            GraphValue::Plain(text) => self.writer.raw(text),
             // A value that is the same as one that is itself the same as another; PHP writes none.
-            Value::Same(_) => self.writer.null(),
-            Value::Many { class, entries } => {
+            GraphValue::Same(_) => self.writer.null(),
+            GraphValue::Many { class, entries } => {
                 self.writer.raw(class.unwrap_or(b"a"));
                 self.writer.raw(format!(":{}:{{", entries.len()).as_bytes());
                 for (key, place) in entries {

@@ -61,7 +61,8 @@ fn ends_and_changes() {
 
 #[test]
 fn questions() {
-    let select = |which| Select { fields: Values(vec![Field::Uid, Field::Groups]), which };
+    let select =
+        |which| Select { fields: Values(vec![SelectedField::Uid, SelectedField::Groups]), which };
     let which = Which {
         groups: Values(named(&["g"])),
         uid: Values(named(&["1"])),

@@ -8,7 +8,7 @@ fn a_worker_hears_of_the_clients_of_a_dead_node() {
     let mut dies = rig_at(HERE, memory, &network, |_| {});
     let node = |rig: &Rig| {
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, rig.workers.port());
-        Node { address, leaves: false }
+        ServingNode { address, leaves: false }
     };
     let nodes = [(HERE, node(&dies)), (Incarnation(2), node(&lives))];
     let both = Cluster { nodes: nodes.into(), joined: true, ..Cluster::default() };
@@ -18,7 +18,8 @@ fn a_worker_hears_of_the_clients_of_a_dead_node() {
     let (_browser, client) = met(&dies, &mut gone);
     gone.say(204, client, "a:0:{}", "");
     // The report that tells the session, and the keeper's answer.
-    let is_known = |known: &keeping::Known| known.client == client && !known.session.is_empty();
+    let is_known =
+        |known: &keeping::KeptClient| known.client == client && !known.session.is_empty();
     let told = loop {
         let letter = dies.letters.blocking_recv().expect("a letter");
         if let letter::Letter::Report { number, report } = letter
@@ -47,7 +48,7 @@ fn a_worker_hears_of_the_clients_of_a_dead_node() {
 const SHARED: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1236);
 
 fn at_one_address<const COUNT: usize>(nodes: [u128; COUNT]) -> Cluster {
-    let node = |node| (Incarnation(node), Node { address: SHARED, leaves: false });
+    let node = |node| (Incarnation(node), ServingNode { address: SHARED, leaves: false });
     Cluster { nodes: nodes.map(node).into(), joined: true, ..Cluster::default() }
 }
 
@@ -64,7 +65,7 @@ fn siblings<const COUNT: usize>(nodes: [u128; COUNT]) -> [Rig; COUNT] {
 #[test]
 fn a_new_node_hears_php_once_it_knows_the_others() {
     let (network, memory) = (Network::default(), Memory::new(1 << 30));
-    let at = |settings: &mut Settings| settings.node = SHARED;
+    let at = |settings: &mut GatewayWorkerSettings| settings.node = SHARED;
     let old = rig_at(Incarnation(1), memory.clone(), &network, at);
     let mut worker = Php::worker(&old);
     let (mut ann, client) = met(&old, &mut worker);

@@ -3,7 +3,7 @@ use futures_util::future::join_all;
 
 use super::*;
 use crate::gateway::tests::fake::PRESENT_INFO_BYTES;
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, MemoryPart};
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_leaves_closes_them_in_portions() {
@@ -71,11 +71,11 @@ async fn lists_of_members_count_as_memory_until_nobody_needs_them() {
             rig.core.attend("app:presence-a", &format!("u-{id}"), id, true);
             assert_eq!(event(&mut ann).await.0, "pusher_internal:member_added");
         }
-        let used = memory.used_by(Part::Clients);
+        let used = memory.used_by(MemoryPart::Clients);
         assert!(used > 100 * PRESENT_INFO_BYTES as u64, "{used}");
         drop(ann);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let left = memory.used_by(Part::Clients);
+        let left = memory.used_by(MemoryPart::Clients);
         assert!(left < used / 4, "{left} of {used}");
     })
     .await;

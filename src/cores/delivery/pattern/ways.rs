@@ -1,6 +1,6 @@
 //! All ways of a name through the steps of a pattern at once. Each place before a step is a bit, and each character of the
 //! name moves all of them together.
-use super::{STEPS_MAX, Step};
+use super::{PatternStep, STEPS_MAX};
 
 const WORDS: usize = (STEPS_MAX + 1) / 64;
 /// The characters that have a place of their own in the table.
@@ -33,8 +33,8 @@ struct Leap {
 }
 
 impl Ways {
-    pub(super) fn new(steps: &[Step]) -> Self {
-        let places = |wanted: &dyn Fn(&Step) -> bool| {
+    pub(super) fn new(steps: &[PatternStep]) -> Self {
+        let places = |wanted: &dyn Fn(&PatternStep) -> bool| {
             let mut places = Places::default();
             let found = steps.iter().enumerate().filter(|(_, step)| wanted(step));
             found.for_each(|(at, _)| places.add(at));
@@ -55,7 +55,7 @@ impl Ways {
             words: steps.len() / 64 + 1,
             start: reached(steps, 0),
             end,
-            texts: places(&|step| *step == Step::Text),
+            texts: places(&|step| *step == PatternStep::Text),
             kinds,
             ascii,
             leaping,
@@ -106,19 +106,19 @@ fn kind_of(kinds: &[(char, Places)], letter: char) -> usize {
 }
 
 /// The first character of each kind, in order. The steps take all characters of a kind, or none.
-fn first_of_kinds(steps: &[Step]) -> Vec<char> {
+fn first_of_kinds(steps: &[PatternStep]) -> Vec<char> {
     let next = |letter: char| (letter..=char::MAX).nth(1);
     let mut firsts = vec!['\0'];
     for step in steps {
         match step {
-            Step::One(letter) => {
+            PatternStep::One(letter) => {
                 firsts.extend([Some(*letter), next(*letter)].into_iter().flatten())
             }
-            Step::Range { ranges, .. } => {
+            PatternStep::Range { ranges, .. } => {
                 let ends = ranges.iter().flat_map(|(low, high)| [Some(*low), next(*high)]);
                 firsts.extend(ends.flatten());
             }
-            Step::Any | Step::Text | Step::Fork(_) | Step::Jump(_) => {}
+            PatternStep::Any | PatternStep::Text | PatternStep::Fork(_) | PatternStep::Jump(_) => {}
         }
     }
     firsts.sort_unstable();
@@ -127,19 +127,19 @@ fn first_of_kinds(steps: &[Step]) -> Vec<char> {
 }
 
 /// The leaps of all lists: from their beginnings, and from the ends of their alternatives.
-fn leaps(steps: &[Step]) -> Vec<Leap> {
+fn leaps(steps: &[PatternStep]) -> Vec<Leap> {
     let mut leaps: Vec<(usize, Leap)> = Vec::new();
     // The beginning of a list leads to all of its alternatives, so the forks between them are in its leap.
     let mut between = Places::default();
     for (at, step) in steps.iter().enumerate() {
         let target = match step {
-            Step::Fork(to) => {
+            PatternStep::Fork(to) => {
                 if *to != at + 1 {
                     between.add(*to);
                 }
                 at
             }
-            Step::Jump(to) => *to,
+            PatternStep::Jump(to) => *to,
             _ => continue,
         };
         if between.has(at) {
@@ -158,7 +158,7 @@ fn leaps(steps: &[Step]) -> Vec<Leap> {
 }
 
 /// A place, and those to which steps lead from there without a character.
-fn reached(steps: &[Step], from: usize) -> Places {
+fn reached(steps: &[PatternStep], from: usize) -> Places {
     let (mut reached, mut left) = (Places::default(), vec![from]);
     while let Some(at) = left.pop() {
         if reached.has(at) {
@@ -166,9 +166,9 @@ fn reached(steps: &[Step], from: usize) -> Places {
         }
         reached.add(at);
         match steps.get(at) {
-            Some(Step::Text) => left.push(at + 1),
-            Some(Step::Jump(to)) => left.push(*to),
-            Some(Step::Fork(to)) => left.extend([at + 1, *to]),
+            Some(PatternStep::Text) => left.push(at + 1),
+            Some(PatternStep::Jump(to)) => left.push(*to),
+            Some(PatternStep::Fork(to)) => left.extend([at + 1, *to]),
             _ => {}
         }
     }

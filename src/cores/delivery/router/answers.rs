@@ -1,5 +1,5 @@
 //! Hands the answer to each question to the part that asked it.
-use super::questions::{Purpose, Question};
+use super::questions::{PendingQuestion, Purpose};
 use super::{Context, Router};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Incarnation;
@@ -44,7 +44,7 @@ impl Router {
     fn settle(
         &mut self,
         number: u64,
-        question: Question,
+        question: PendingQuestion,
         answer: Answer,
         context: &mut Context<'_>,
     ) {

@@ -30,7 +30,7 @@ const NOBODY: ErrandId = (Incarnation(0), 0);
 
 /// A call of the API that waits for the nodes with connections of the user.
 #[derive(Debug)]
-struct Call {
+struct HeedingCall {
     request: RequestId,
     user: Channel,
     channel: Channel,
@@ -44,13 +44,13 @@ struct Call {
 struct Waiter {
     user: Channel,
     channel: Channel,
-    step: Step,
+    step: HeedingStep,
     since: Millis,
 }
 
 /// The next thing that a `Waiter` waits for.
 #[derive(Debug, PartialEq)]
-enum Step {
+enum HeedingStep {
     /// The record, as it is after the call.
     Record,
     /// The echoes of the shards whose connections were told of it.
@@ -64,7 +64,7 @@ enum Step {
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Heeding {
-    calls: BTreeMap<u64, Call>,
+    calls: BTreeMap<u64, HeedingCall>,
     waiters: BTreeMap<ErrandId, Waiter>,
     numbers: u64,
 }
@@ -85,7 +85,7 @@ impl Heeding {
         let nodes = nodes.into_iter().filter(|node| outlook.lives(*node)).collect();
         self.numbers += 1;
         let (since, asked) = (context.now, context.now);
-        let call = Call { request, user, channel, nodes, since, asked };
+        let call = HeedingCall { request, user, channel, nodes, since, asked };
         call.ask(self.numbers, context);
         self.calls.insert(self.numbers, call);
         self.end_calls(context);
@@ -111,7 +111,7 @@ impl Heeding {
     }
 }
 
-impl Call {
+impl HeedingCall {
     fn ask(&self, number: u64, context: &mut Context<'_>) {
         let nodes: Vec<Incarnation> = self.nodes.iter().copied().collect();
         let (user, channel) = (self.user.clone(), self.channel.clone());
@@ -139,7 +139,7 @@ impl Heeding {
         let to = Destination { slot, channel: user.clone(), options: options.unwrap_or_default() };
         if questions.ask(to, Query::User, Purpose::Record(key), context).is_some() {
             let since = context.now;
-            self.waiters.insert(key, Waiter { user, channel, step: Step::Record, since });
+            self.waiters.insert(key, Waiter { user, channel, step: HeedingStep::Record, since });
         }
     }
 
@@ -169,7 +169,7 @@ impl Heeding {
         let interests = &subscriptions.interests;
         let shards = interests.get(slot, &inbox).map(|interest| interest.shards());
         let shards = shards.unwrap_or_default();
-        waiter.step = Step::Shards { left: shards.iter().copied().collect(), subscribed };
+        waiter.step = HeedingStep::Shards { left: shards.iter().copied().collect(), subscribed };
         let echo = |shard| Action::Echo { shard, user: inbox.clone(), of: key };
         context.actions.extend(shards.into_iter().map(echo));
         self.advance(interests, questions, context);
@@ -184,7 +184,9 @@ impl Heeding {
         questions: &mut Questions,
         context: &mut Context<'_>,
     ) {
-        if let Some(Waiter { step: Step::Shards { left, .. }, .. }) = self.waiters.get_mut(&of) {
+        if let Some(Waiter { step: HeedingStep::Shards { left, .. }, .. }) =
+            self.waiters.get_mut(&of)
+        {
             left.remove(&shard);
         }
         self.advance(interests, questions, context);
@@ -226,17 +228,19 @@ impl Heeding {
     ) {
         for key in self.waiters.keys().copied().collect::<Vec<_>>() {
             let Some(waiter) = self.waiters.get_mut(&key) else { continue };
-            if let Step::Shards { left, subscribed } = &waiter.step
+            if let HeedingStep::Shards { left, subscribed } = &waiter.step
                 && left.is_empty()
             {
-                waiter.step = if *subscribed { Step::Subscriptions } else { Step::Ends };
-                if waiter.step == Step::Ends {
+                waiter.step =
+                    if *subscribed { HeedingStep::Subscriptions } else { HeedingStep::Ends };
+                if waiter.step == HeedingStep::Ends {
                     let (channel, options) = (waiter.channel.clone(), ChannelOptions::default());
                     let to = Destination { slot: context.slot(&channel), channel, options };
                     questions.ask(to, Query::PresenceStats, Purpose::Ends(key), context);
                 }
             }
-            if waiter.step == Step::Subscriptions && waiter.is_subscribed(interests, context) {
+            if waiter.step == HeedingStep::Subscriptions && waiter.is_subscribed(interests, context)
+            {
                 self.release(key, context);
             }
         }

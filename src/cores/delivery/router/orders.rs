@@ -34,7 +34,7 @@ const FOUND_BYTES_MAX: usize = 1 << 20;
 
 /// A call of the API that waits for nodes.
 #[derive(Debug)]
-struct Call {
+struct OrderCall {
     request: RequestId,
     order: Arc<Order>,
     nodes: BTreeSet<Incarnation>,
@@ -58,7 +58,7 @@ struct Errand {
 /// See the module.
 #[derive(Debug, Default)]
 pub(in crate::delivery) struct Orders {
-    calls: BTreeMap<u64, Call>,
+    calls: BTreeMap<u64, OrderCall>,
     errands: BTreeMap<ErrandId, Errand>,
     numbers: u64,
     /// How many shards have clients: those with the first ids. Orders for clients without a user go to all of them.
@@ -109,7 +109,7 @@ impl Orders {
             Order::Connections { .. } => BTreeMap::new(),
         };
         let (nodes, found) = (nodes.into_iter().collect(), Vec::new());
-        let call = Call { request, order, nodes, names, found, since, asked };
+        let call = OrderCall { request, order, nodes, names, found, since, asked };
         call.send(self.numbers, context);
         self.calls.insert(self.numbers, call);
         self.end_calls(context);
@@ -165,7 +165,7 @@ impl Orders {
     }
 }
 
-impl Call {
+impl OrderCall {
     fn send(&self, number: u64, context: &mut Context<'_>) {
         let outlook = context.ownership.outlook();
         let nodes = self.nodes.iter().copied();

@@ -3,7 +3,7 @@
 //! stream that keeps nothing else.
 use super::{Context, ELSEWHERE_MS};
 use crate::delivery::event::{Reply, RequestId};
-use crate::delivery::operations::{Destination, Operations, Part};
+use crate::delivery::operations::{Destination, Operations, OperationsToSend};
 use crate::mutant::{Rule, without};
 use crate::ownership::holding::KEY_MS;
 use crate::protocol::codes::ErrorCode;
@@ -42,7 +42,7 @@ impl Operations {
             context.reply(id, Reply::Published { position: None, copies: u8::MAX });
         }
         if let Some(owner) = waiting.or(home) {
-            self.send_to(owner, slot, Part::From(number), context);
+            self.send_to(owner, slot, OperationsToSend::From(number), context);
         }
     }
 
@@ -51,7 +51,7 @@ impl Operations {
         &mut self,
         owner: Incarnation,
         slot: Slot,
-        part: Part,
+        part: OperationsToSend,
         context: &mut Context<'_>,
     ) {
         let epoch = context.ownership.promised(slot);
@@ -78,7 +78,7 @@ impl Operations {
             Outcome::Expected(expected) => {
                 if self.rewind(slot, expected, from, context.now) {
                     // Send all that wait, from the front: operations that were answered aren't here any more.
-                    self.send_to(from, slot, Part::From(0), context);
+                    self.send_to(from, slot, OperationsToSend::From(0), context);
                 }
                 return;
             }
@@ -88,7 +88,7 @@ impl Operations {
                     return;
                 }
                 return match context.redirect(slot, from, owner) {
-                    Some(owner) => self.send_to(owner, slot, Part::From(0), context),
+                    Some(owner) => self.send_to(owner, slot, OperationsToSend::From(0), context),
                     None => self.retry_in(slot, ELSEWHERE_MS, context.now),
                 };
             }
@@ -104,7 +104,7 @@ impl Operations {
             if let Some(owner) = context.home(slot)
                 && (self.owner(slot) != Some(owner) || renewed == Some(owner))
             {
-                self.send_to(owner, slot, Part::From(0), context);
+                self.send_to(owner, slot, OperationsToSend::From(0), context);
             }
         }
     }
@@ -116,7 +116,8 @@ impl Operations {
         }
         for (slot, part) in self.silent(context.now) {
             if let Some(owner) = context.home(slot) {
-                let part = if self.owner(slot) == Some(owner) { part } else { Part::From(0) };
+                let part =
+                    if self.owner(slot) == Some(owner) { part } else { OperationsToSend::From(0) };
                 self.send_to(owner, slot, part, context);
             }
         }

@@ -64,7 +64,7 @@ pub(super) enum Purpose {
 }
 
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct PendingQuestion {
     pub(super) to: Destination,
     pub(super) query: Query,
     pub(super) purpose: Purpose,
@@ -79,7 +79,7 @@ pub(super) struct Question {
     retry_ms: u64,
 }
 
-impl Question {
+impl PendingQuestion {
     fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
         let is_too_new = matches!(self.query, Query::Values(_)) && context.has_older_nodes();
         if self.asked.is_some() && self.query.is_once() || is_too_new {
@@ -136,7 +136,7 @@ impl Question {
 #[derive(Debug)]
 pub(in crate::delivery) struct Questions {
     /// By their numbers.
-    waiting: BTreeMap<u64, Question>,
+    waiting: BTreeMap<u64, PendingQuestion>,
     last: u64,
     bytes: usize,
     bytes_max: usize,
@@ -200,7 +200,7 @@ impl Questions {
             return None;
         }
         (self.last, self.bytes) = (self.last + 1, bytes);
-        let question = Question {
+        let question = PendingQuestion {
             to,
             query,
             purpose,
@@ -228,7 +228,7 @@ impl Questions {
     pub(super) fn join(&mut self, number: u64, request: RequestId) -> bool {
         let room = self.len() < QUESTIONS_MAX;
         let question = self.waiting.get_mut(&number).filter(|_| room);
-        let Some(Question { purpose: Purpose::Read(requests), .. }) = question else {
+        let Some(PendingQuestion { purpose: Purpose::Read(requests), .. }) = question else {
             return false;
         };
         requests.push(request);
@@ -236,7 +236,7 @@ impl Questions {
         true
     }
 
-    pub(super) fn remove(&mut self, number: u64) -> Option<Question> {
+    pub(super) fn remove(&mut self, number: u64) -> Option<PendingQuestion> {
         let question = self.waiting.remove(&number)?;
         self.bytes -= question.query.bytes();
         if let Purpose::Read(requests) = &question.purpose {
@@ -252,7 +252,7 @@ impl Questions {
         from: Incarnation,
         answer: &Answer,
         context: &Context<'_>,
-    ) -> Option<&mut Question> {
+    ) -> Option<&mut PendingQuestion> {
         let question = self.waiting.get_mut(&number)?;
         if question.is_open_after(from, answer, context) {
             question.postpone(context.now);
@@ -304,7 +304,7 @@ impl Questions {
     fn send_if(
         &mut self,
         context: &mut Context<'_>,
-        is_wanted: impl Fn(&Question, Incarnation) -> bool,
+        is_wanted: impl Fn(&PendingQuestion, Incarnation) -> bool,
     ) {
         for (number, question) in self.waiting.iter_mut().filter(|(_, question)| !question.held) {
             if let Some(owner) = context.home(question.to.slot)

@@ -6,7 +6,7 @@ mod pace;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use super::Context;
-use super::questions::{Purpose, Question, Questions};
+use super::questions::{PendingQuestion, Purpose, Questions};
 use crate::delivery::event::{Reply, RequestId};
 use crate::delivery::operations::Destination;
 use crate::protocol::channel::{Channel, ChannelOptions};
@@ -14,7 +14,7 @@ use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::History;
 use crate::protocol::peer::{Answer, Query};
 use crate::protocol::time::Millis;
-use pace::Pace;
+use pace::ReadPace;
 
 /// The cost of each client that a presence answer shows, in addition to its bytes: some 0.5 µs.
 const MEMBER_BYTES: usize = 512;
@@ -35,7 +35,7 @@ struct Reading {
     short: VecDeque<Wanted>,
     /// May be asked when the pace allows it.
     long: VecDeque<Wanted>,
-    pace: Pace,
+    pace: ReadPace,
 }
 
 /// The questions for equal reads, by their numbers. A read never shares the question that is on its way: the
@@ -171,7 +171,7 @@ impl Reads {
     pub(super) fn handle_answer(
         &mut self,
         number: u64,
-        question: Question,
+        question: PendingQuestion,
         answer: Answer,
         questions: &mut Questions,
         context: &mut Context<'_>,

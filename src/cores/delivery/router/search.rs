@@ -20,7 +20,7 @@ const AT_ONCE: usize = 8;
 
 /// The things to find.
 #[derive(Debug)]
-pub(super) enum Wanted {
+pub(super) enum SearchTarget {
     /// Channels whose names fit.
     Channels(Box<Pattern>, Vec<FoundChannel>),
     /// The number of users with connections, and that of subscriptions.
@@ -31,7 +31,7 @@ pub(super) enum Wanted {
 struct Search {
     /// The node that asks, and its number for the question.
     of: ErrandId,
-    wanted: Wanted,
+    wanted: SearchTarget,
     /// The channel that was looked at last.
     last: Option<(Slot, Channel)>,
     since: Millis,
@@ -41,7 +41,7 @@ struct Search {
 #[derive(Debug, Default)]
 pub(in crate::delivery) struct Searches(VecDeque<Search>);
 
-impl Wanted {
+impl SearchTarget {
     /// Looks at a channel. Returns whether the others matter still.
     fn look(&mut self, channel: &Channel, interest: &Interest) -> bool {
         let clients = interest.subscribers.len();
@@ -94,7 +94,7 @@ impl Searches {
         let name = pattern.as_ref().and_then(|pattern| Channel::parse(&pattern.name()?).ok());
         let found = match (name, pattern) {
             (None, Some(pattern)) => {
-                let wanted = Wanted::Channels(Box::new(pattern), Vec::new());
+                let wanted = SearchTarget::Channels(Box::new(pattern), Vec::new());
                 return self.begin(of, wanted, interests, context);
             }
             (name, _) => {
@@ -110,7 +110,7 @@ impl Searches {
     pub(super) fn begin(
         &mut self,
         of: ErrandId,
-        wanted: Wanted,
+        wanted: SearchTarget,
         interests: &Interests,
         context: &mut Context<'_>,
     ) {

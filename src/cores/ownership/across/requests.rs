@@ -2,7 +2,7 @@
 //! the slot.
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::out::Out;
-use crate::ownership::slot::parked::Request;
+use crate::ownership::slot::parked::OwnerRequest;
 use crate::ownership::slot::state::Role;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Lane, PeerFrame};
@@ -43,7 +43,7 @@ impl Ownership {
         }
     }
 
-    fn take_request(&mut self, slot: Slot, request: Request, now: Millis, out: &mut Out) {
+    fn take_request(&mut self, slot: Slot, request: OwnerRequest, now: Millis, out: &mut Out) {
         match self.gate(slot, now) {
             Gate::Serve => {
                 if let Some(mut owned) = self.slots.owned(slot) {

@@ -46,7 +46,7 @@ impl Placement {
         let row_of = |slot| {
             let place = place_of(Slot(slot), slots);
             if until.is_none_or(|until| until < place) {
-                let entry = ring.get(&Place(place));
+                let entry = ring.get(&RingPlace(place));
                 row = entry.map_or([NOBODY; PREFERENCE_LEN], |entry| rows[entry.index]);
                 // After the last entry comes the first, for the rest of the turn.
                 let end = entry.map(|entry| entry.place).filter(|&end| place <= end);
@@ -95,7 +95,7 @@ fn place_of(slot: Slot, slots: u16) -> u64 {
 
 /// One of a node's entries on the ring.
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct RingEntry {
     place: u64,
     /// Number of the node.
     node: u16,
@@ -103,14 +103,14 @@ struct Entry {
     index: usize,
 }
 
-impl Hash for Entry {
+impl Hash for RingEntry {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.place);
     }
 }
 
 /// All entries in ring order. If two have the same place, the node's number decides.
-fn sorted_entries<'a>(nodes: impl Iterator<Item = (&'a NodeName, u16)>) -> Vec<Entry> {
+fn sorted_entries<'a>(nodes: impl Iterator<Item = (&'a NodeName, u16)>) -> Vec<RingEntry> {
     let mut entries = Vec::new();
     let mut text = Vec::new();
     for ((name, weight), node) in nodes.zip(0..NOBODY) {
@@ -119,7 +119,7 @@ fn sorted_entries<'a>(nodes: impl Iterator<Item = (&'a NodeName, u16)>) -> Vec<E
             text.extend_from_slice(name.as_str().as_bytes());
             text.push(0);
             text.extend_from_slice(&replica.to_le_bytes());
-            entries.push(Entry { place: xxh3_64_with_seed(&text, RING_SEED), node, index: 0 });
+            entries.push(RingEntry { place: xxh3_64_with_seed(&text, RING_SEED), node, index: 0 });
         }
     }
     entries.sort_unstable_by_key(|entry| (entry.place, entry.node));
@@ -131,7 +131,7 @@ fn sorted_entries<'a>(nodes: impl Iterator<Item = (&'a NodeName, u16)>) -> Vec<E
 
 /// For each entry, its node and the next different ones clockwise. This walks backwards: each row is the
 /// entry's node, and then the row after it without that node.
-fn rows_of(entries: &[Entry]) -> Vec<Row> {
+fn rows_of(entries: &[RingEntry]) -> Vec<Row> {
     let mut rows = vec![[NOBODY; PREFERENCE_LEN]; entries.len()];
     let mut behind = [NOBODY; PREFERENCE_LEN];
     // Two turns: in the first, entries near the end of the ring don't know yet which nodes are at its start.
@@ -152,9 +152,9 @@ fn row_before(behind: Row, node: u16) -> Row {
 }
 
 /// A place that is looked up on the ring.
-struct Place(u64);
+struct RingPlace(u64);
 
-impl Hash for Place {
+impl Hash for RingPlace {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.0);
     }

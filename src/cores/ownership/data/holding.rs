@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use crate::ownership::data::rare::Rare;
 use crate::ownership::data::stream::Stream;
-use crate::ownership::data::user::Record;
+use crate::ownership::data::user::UserRecord;
 use crate::ownership::data::values::ValueTable;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
@@ -51,7 +51,7 @@ pub struct Holding {
     loose: BTreeMap<Channel, Vec<Loose>>,
     keys: Rare<Keys>,
     /// By inbox.
-    users: Weighed<Record>,
+    users: Weighed<UserRecord>,
     removed: Rare<Removed>,
     events: Rare<Events>,
     /// Values and jobs. They keep their own fingerprint.
@@ -264,7 +264,7 @@ impl Holding {
 
     /// Notes that everything on the lines, in the records and in the values is committed.
     pub fn commit_all(&mut self) {
-        self.users.change_all(Record::commit_all);
+        self.users.change_all(UserRecord::commit_all);
         self.values.existing().into_iter().for_each(ValueTable::commit_all);
         self.streams.change_all(|stream| stream.commit(u64::MAX));
         self.drop_removed_from_lines(true);

@@ -54,7 +54,7 @@ impl FieldState {
 
 /// The news that subscribers are told after a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum News {
+pub enum UserNews {
     /// Nothing.
     None,
     /// The subscriptions or the revoked tokens have changed.
@@ -65,7 +65,7 @@ pub enum News {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct UserRecord {
     /// Sorted by field. This is a vector, since most records have one or two fields.
     fields: Vec<FieldState>,
     /// How long it is kept: the longest time that a change asked for.
@@ -75,13 +75,13 @@ pub struct Record {
 }
 
 /// Compares the changes only, not which are known to be committed or how long the record is kept.
-impl PartialEq for Record {
+impl PartialEq for UserRecord {
     fn eq(&self, other: &Self) -> bool {
         self.changes().eq(other.changes())
     }
 }
 
-impl Weight for Record {
+impl Weight for UserRecord {
     fn weight(&self) -> usize {
         let content = |kept: &FieldState| {
             let earlier = match &kept.shown {
@@ -96,7 +96,7 @@ impl Weight for Record {
     }
 }
 
-impl Record {
+impl UserRecord {
     /// A record without fields.
     pub fn new(now: Millis) -> Self {
         Self { fields: Vec::new(), ttl_ms: RECORD_TTL_MIN_MS, touched: now }
@@ -141,12 +141,12 @@ impl Record {
     }
 
     /// Notes that a change is committed, and returns what subscribers are told.
-    pub fn commit(&mut self, stamped: &Stamped) -> News {
-        let Ok(at) = self.find(&stamped.change.field()) else { return News::None };
+    pub fn commit(&mut self, stamped: &Stamped) -> UserNews {
+        let Ok(at) = self.find(&stamped.change.field()) else { return UserNews::None };
         let kept = &mut self.fields[at];
         let known = kept.committed();
         if known.is_some_and(|known| known >= stamped) {
-            return News::None;
+            return UserNews::None;
         }
         let was = known.is_some_and(|known| !known.change.is_tombstone());
         let is = !stamped.change.is_tombstone();
@@ -155,11 +155,11 @@ impl Record {
             false => Shown::Earlier(Box::new(stamped.clone())),
         };
         match &kept.field {
-            Field::Attribute(key) if is && is_reserved(key) => News::Connections,
-            _ if was == is => News::None,
-            Field::Subscription(_) => News::Connections,
-            Field::Status => News::Status,
-            Field::Attribute(_) | Field::Connection(_) => News::None,
+            Field::Attribute(key) if is && is_reserved(key) => UserNews::Connections,
+            _ if was == is => UserNews::None,
+            Field::Subscription(_) => UserNews::Connections,
+            Field::Status => UserNews::Status,
+            Field::Attribute(_) | Field::Connection(_) => UserNews::None,
         }
     }
 
@@ -313,7 +313,7 @@ fn is_like(one: &UserChange, other: &UserChange) -> bool {
 }
 
 // Copies.
-impl Record {
+impl UserRecord {
     /// Copies of all of it, in pieces.
     pub fn copies(&self, user: &Channel, now: Millis) -> Vec<UserCopy> {
         let copy = |kept: &FieldState| FieldCopy {

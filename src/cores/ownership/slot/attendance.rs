@@ -7,7 +7,7 @@ use super::agenda::Agenda;
 use super::audience::Audience;
 use super::host::SlotContext;
 use super::owned::{Owned, OwnedSlot};
-use crate::ownership::data::user::Record;
+use crate::ownership::data::user::UserRecord;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::Slot;
 use crate::protocol::time::Millis;
@@ -140,6 +140,9 @@ impl Attendant<'_, '_> {
     }
 
     pub(super) fn is_online(&self, user: &Channel) -> bool {
-        self.slot.holding().and_then(|holding| holding.user(user)).is_some_and(Record::is_online)
+        self.slot
+            .holding()
+            .and_then(|holding| holding.user(user))
+            .is_some_and(UserRecord::is_online)
     }
 }

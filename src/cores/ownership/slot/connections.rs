@@ -7,7 +7,7 @@ use super::attendance::Attendant;
 use super::audience::Audience;
 use super::host::SlotContext;
 use crate::mutant::{Rule, without};
-use crate::ownership::data::user::Record;
+use crate::ownership::data::user::UserRecord;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::ClientId;
 use crate::protocol::user::UserChange;
@@ -26,8 +26,9 @@ impl Attendant<'_, '_> {
         let here = audience.into_iter().flat_map(|it| it.present(user)).map(|info| info.client);
         let here: BTreeSet<ClientId> = here.collect();
         let record = self.slot.holding().and_then(|holding| holding.user(user));
-        let noted: BTreeSet<ClientId> = record.into_iter().flat_map(Record::connections).collect();
-        let room = CONNECTIONS_MAX.saturating_sub(record.map_or(0, Record::connections_kept));
+        let noted: BTreeSet<ClientId> =
+            record.into_iter().flat_map(UserRecord::connections).collect();
+        let room = CONNECTIONS_MAX.saturating_sub(record.map_or(0, UserRecord::connections_kept));
         let came = here.difference(&noted).take(room).copied().map(UserChange::Connected);
         let left = noted.difference(&here).copied().map(UserChange::Disconnected);
         let (came, left): (Vec<_>, Vec<_>) = (came.collect(), left.collect());

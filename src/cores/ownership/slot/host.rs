@@ -13,7 +13,7 @@ use crate::ownership::slot::headroom::SlotMemory;
 use crate::ownership::slot::journal::Journal;
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::owed::Owed;
-use crate::ownership::slot::parked::{Parked, Request};
+use crate::ownership::slot::parked::{OwnerRequest, Parked};
 use crate::protocol::backend::Wanted;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Slot};
@@ -87,8 +87,8 @@ impl SlotHost {
     }
 
     /// Takes out the requests that wait for a slot, in order, to serve them now.
-    pub(crate) fn take_parked(&mut self, slot: Slot) -> Vec<Request> {
-        let mut waiting: Vec<Request> = self.parked.take(slot).into();
+    pub(crate) fn take_parked(&mut self, slot: Slot) -> Vec<OwnerRequest> {
+        let mut waiting: Vec<OwnerRequest> = self.parked.take(slot).into();
         waiting.retain(|request| !self.departures.left_behind(request.from, request.since));
         self.counts.replayed += waiting.len() as u64;
         waiting

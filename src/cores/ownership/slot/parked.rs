@@ -15,7 +15,7 @@ pub const PARKED_BYTES_MAX: usize = 64 << 20;
 
 /// A frame for a slot's owner. It comes from a gateway, or from a node that took this one for the owner.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Request {
+pub struct OwnerRequest {
     /// Its place among all requests to this node. Those of one sender are served in this order, wherever they
     /// have to wait.
     pub order: u64,
@@ -27,7 +27,7 @@ pub struct Request {
     pub since: Millis,
 }
 
-impl Request {
+impl OwnerRequest {
     /// Tells the sender to turn to `owner`, or to try again if that is `None`.
     pub(crate) fn bounce(self, owner: Option<Incarnation>, out: &mut Out) {
         let frame = match self.frame {
@@ -48,26 +48,31 @@ impl Request {
 pub struct Parked {
     /// How many requests came so far, parked or not.
     requests: u64,
-    slots: BTreeMap<Slot, VecDeque<Request>>,
+    slots: BTreeMap<Slot, VecDeque<OwnerRequest>>,
     len: usize,
     bytes: usize,
 }
 
 impl Parked {
     /// Gives a request that has just come its place among all others.
-    pub(crate) fn receive(&mut self, from: Incarnation, frame: PeerFrame, now: Millis) -> Request {
+    pub(crate) fn receive(
+        &mut self,
+        from: Incarnation,
+        frame: PeerFrame,
+        now: Millis,
+    ) -> OwnerRequest {
         self.requests += 1;
-        Request { order: self.requests, from, frame, since: now }
+        OwnerRequest { order: self.requests, from, frame, since: now }
     }
 
-    /// How many requests came so far. Each that comes later has a higher [`Request::order`].
+    /// How many requests came so far. Each that comes later has a higher [`OwnerRequest::order`].
     pub(crate) fn received(&self) -> u64 {
         self.requests
     }
 
     /// Keeps a request until this node serves the slot. If there is no room, the request goes back to its
     /// sender.
-    pub(crate) fn park(&mut self, slot: Slot, request: Request, out: &mut Out) {
+    pub(crate) fn park(&mut self, slot: Slot, request: OwnerRequest, out: &mut Out) {
         if let Err(request) = self.try_push(slot, request) {
             request.bounce(None, out);
         }
@@ -75,7 +80,7 @@ impl Parked {
 
     /// Keeps a request, or gives it back if there is no room.
     #[expect(clippy::result_large_err, reason = "the request itself, given back")]
-    pub fn try_push(&mut self, slot: Slot, request: Request) -> Result<(), Request> {
+    pub fn try_push(&mut self, slot: Slot, request: OwnerRequest) -> Result<(), OwnerRequest> {
         let bytes = size_of(&request.frame);
         if self.len >= PARKED_MAX || self.bytes + bytes > PARKED_BYTES_MAX {
             return Err(request);
@@ -88,7 +93,7 @@ impl Parked {
     }
 
     /// Takes out all requests that wait for a slot, in order.
-    pub fn take(&mut self, slot: Slot) -> VecDeque<Request> {
+    pub fn take(&mut self, slot: Slot) -> VecDeque<OwnerRequest> {
         let taken = self.slots.remove(&slot).unwrap_or_default();
         self.len -= taken.len();
         self.bytes -= taken.iter().map(|waiting| size_of(&waiting.frame)).sum::<usize>();
@@ -96,7 +101,7 @@ impl Parked {
     }
 
     /// Drops the requests for a slot of which `goes` is true.
-    pub(crate) fn drop_some(&mut self, slot: Slot, goes: impl Fn(&Request) -> bool) {
+    pub(crate) fn drop_some(&mut self, slot: Slot, goes: impl Fn(&OwnerRequest) -> bool) {
         let Some(queue) = self.slots.get_mut(&slot) else { return };
         let (len, bytes) = (&mut self.len, &mut self.bytes);
         queue.retain(|request| {
@@ -117,8 +122,9 @@ impl Parked {
     }
 
     /// Whether an earlier request of the same sender waits for a slot. A request must not overtake it.
-    pub fn waits_before(&self, slot: Slot, request: &Request) -> bool {
-        let before = |other: &Request| other.order < request.order && other.from == request.from;
+    pub fn waits_before(&self, slot: Slot, request: &OwnerRequest) -> bool {
+        let before =
+            |other: &OwnerRequest| other.order < request.order && other.from == request.from;
         self.slots.get(&slot).is_some_and(|queue| queue.iter().any(before))
     }
 
@@ -175,9 +181,9 @@ mod tests {
     use crate::protocol::channel::Channel;
     use crate::protocol::message::Message;
 
-    fn request(order: u64, since: u64) -> Request {
+    fn request(order: u64, since: u64) -> OwnerRequest {
         let frame = PeerFrame::Inspect { number: 1 };
-        Request { order, from: Incarnation(1), frame, since: Millis(since) }
+        OwnerRequest { order, from: Incarnation(1), frame, since: Millis(since) }
     }
 
     #[test]
@@ -195,7 +201,7 @@ mod tests {
     fn payloads_have_a_limit_and_room_comes_back() {
         let data = vec![b' '; PARKED_BYTES_MAX / 2].into();
         let message = Arc::new(Message { data, ..Message::default() });
-        let half = |order, since| Request {
+        let half = |order, since| OwnerRequest {
             frame: PeerFrame::Fanout {
                 slot: Slot(1),
                 channel: Channel::parse("c").expect("a name"),
@@ -223,7 +229,7 @@ mod tests {
         }
         assert!(parked.waits_before(Slot(1), &request(2, 0)));
         assert!(!parked.waits_before(Slot(1), &request(1, 0)));
-        let other = Request { from: Incarnation(2), ..request(9, 0) };
+        let other = OwnerRequest { from: Incarnation(2), ..request(9, 0) };
         assert!(!parked.waits_before(Slot(1), &other));
         let taken: Vec<u64> = parked.take(Slot(1)).iter().map(|request| request.order).collect();
         assert_eq!(taken, [1, 2, 3]);

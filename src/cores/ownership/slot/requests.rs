@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::host::SlotContext;
 use super::out::Out;
 use super::owned::{Owned, OwnedSlot};
-use super::parked::Request;
+use super::parked::OwnerRequest;
 use crate::mutant::{Rule, without};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Position, Slot};
@@ -57,7 +57,7 @@ impl Owned {
 impl OwnedSlot<'_> {
     /// Serves a request, or lets it wait: for earlier requests of its sender, or until another node has confirmed that
     /// this one still owns the slot.
-    pub(crate) fn take(&mut self, request: Request, cx: &mut SlotContext<'_>) {
+    pub(crate) fn take(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         // Whether this node is still the owner is asked here, when the request comes. It isn't asked again
         // after the request has waited for a commit, because the answer must go out before anything that is
         // committed later.
@@ -86,7 +86,7 @@ impl OwnedSlot<'_> {
         cx.node.take_parked(self.id).into_iter().for_each(|request| self.take(request, cx));
     }
 
-    pub(super) fn serve(&mut self, request: Request, cx: &mut SlotContext<'_>) {
+    pub(super) fn serve(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         let from = request.from;
         match request.frame {
             PeerFrame::Operation(operation) => self.apply(from, operation, cx),

@@ -5,7 +5,7 @@ use super::log::ChangePlace;
 use super::out::Out;
 use super::owned::OwnedSlot;
 use crate::ownership::data::holding::Holding;
-use crate::ownership::data::user::{News, RECORD_TTL_MIN_MS, Record};
+use crate::ownership::data::user::{RECORD_TTL_MIN_MS, UserNews, UserRecord};
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::OperationId;
@@ -129,7 +129,7 @@ impl OwnedSlot<'_> {
             return false;
         }
         let record = self.holding().and_then(|holding| holding.user(user));
-        let ttl_ms = record.map_or(RECORD_TTL_MIN_MS, Record::ttl_ms);
+        let ttl_ms = record.map_or(RECORD_TTL_MIN_MS, UserRecord::ttl_ms);
         let (_, index) = self.next_index();
         let place = Some(ChangePlace::User(user.clone(), stamped.clone()));
         let (user, operation) = (user.clone(), None);
@@ -141,11 +141,11 @@ impl OwnedSlot<'_> {
     /// Notes that a change is committed, and has the gateways that follow the user ask for the new state.
     pub(super) fn show_user(&mut self, user: Channel, stamped: &Stamped, out: &mut Out) {
         let channel = match self.holding_mut().map(|it| it.commit_user(&user, stamped)) {
-            None | Some(News::None) => return,
-            Some(News::Connections) => user,
+            None | Some(UserNews::None) => return,
+            Some(UserNews::Connections) => user,
             // Only the backend is told whether a channel has subscribers.
-            Some(News::Status) if user.inbox_user().is_none() => return,
-            Some(News::Status) => user.status_of_inbox(),
+            Some(UserNews::Status) if user.inbox_user().is_none() => return,
+            Some(UserNews::Status) => user.status_of_inbox(),
         };
         let gateways = self.notes.gateways(&channel);
         out.send_all(&gateways, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
@@ -180,5 +180,5 @@ pub(super) fn known_user_state(
         let record = holding.user(&channel.inbox_of_status())?;
         return Some(UserState::Status(record.status(now)));
     }
-    holding.user(channel).filter(|_| channel.inbox_user().is_some()).map(Record::state)
+    holding.user(channel).filter(|_| channel.inbox_user().is_some()).map(UserRecord::state)
 }

@@ -16,7 +16,7 @@ use super::filter::FilterNode;
 
 /// A type that an optional field can have. It overrides the functions for the kinds of JSON that it accepts
 /// beside an empty value.
-pub(super) trait Field<'de>: Default {
+pub(super) trait FieldType<'de>: Default {
     /// The type, as an error names it.
     const EXPECTED: &'static str;
 
@@ -44,7 +44,7 @@ pub(super) trait Field<'de>: Default {
     }
 }
 
-impl<'de> Field<'de> for Cow<'de, str> {
+impl<'de> FieldType<'de> for Cow<'de, str> {
     const EXPECTED: &'static str = "a text";
 
     fn text(text: Cow<'de, str>) -> Option<Self> {
@@ -52,7 +52,7 @@ impl<'de> Field<'de> for Cow<'de, str> {
     }
 }
 
-impl Field<'_> for bool {
+impl FieldType<'_> for bool {
     const EXPECTED: &'static str = "true or false";
 
     fn yes() -> Option<Self> {
@@ -60,7 +60,7 @@ impl Field<'_> for bool {
     }
 }
 
-impl Field<'_> for u32 {
+impl FieldType<'_> for u32 {
     const EXPECTED: &'static str = "a whole number of at most 32 bits";
 
     fn number(number: i128) -> Option<Self> {
@@ -68,7 +68,7 @@ impl Field<'_> for u32 {
     }
 }
 
-impl Field<'_> for u64 {
+impl FieldType<'_> for u64 {
     const EXPECTED: &'static str = "a whole number of at most 64 bits";
 
     fn number(number: i128) -> Option<Self> {
@@ -77,7 +77,7 @@ impl Field<'_> for u64 {
 }
 
 /// `null` is refused: JavaScript writes `Infinity` as `null`, so it could mean all or none.
-impl Field<'_> for Limit {
+impl FieldType<'_> for Limit {
     const EXPECTED: &'static str = "a whole number (-1 for as many as allowed)";
 
     fn null() -> Option<Self> {
@@ -89,7 +89,7 @@ impl Field<'_> for Limit {
     }
 }
 
-impl<'de> Field<'de> for Option<Since<'de>> {
+impl<'de> FieldType<'de> for Option<Since<'de>> {
     const EXPECTED: &'static str = "an object with offset and epoch";
 
     fn object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
@@ -97,7 +97,7 @@ impl<'de> Field<'de> for Option<Since<'de>> {
     }
 }
 
-impl<'de> Field<'de> for Option<FilterNode> {
+impl<'de> FieldType<'de> for Option<FilterNode> {
     const EXPECTED: &'static str = "an object with a filter by tags";
 
     fn object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
@@ -106,7 +106,7 @@ impl<'de> Field<'de> for Option<FilterNode> {
     }
 }
 
-impl<'de> Field<'de> for BTreeMap<String, SubscribeRequest<'de>> {
+impl<'de> FieldType<'de> for BTreeMap<String, SubscribeRequest<'de>> {
     const EXPECTED: &'static str = "an object of subscriptions by channel";
 
     fn object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
@@ -115,7 +115,9 @@ impl<'de> Field<'de> for BTreeMap<String, SubscribeRequest<'de>> {
 }
 
 /// Reads an optional field.
-pub(super) fn optional<'de, T: Field<'de>, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
+pub(super) fn optional<'de, T: FieldType<'de>, D: Deserializer<'de>>(
+    from: D,
+) -> Result<T, D::Error> {
     from.deserialize_any(Optional(PhantomData))
 }
 
@@ -131,13 +133,13 @@ pub(super) fn published<'de, D: Deserializer<'de>>(
     Ok(payload(from)?.map(Payload::Json))
 }
 
-fn wrong<'de, T: Field<'de>, E: Error>(found: impl fmt::Display) -> E {
+fn wrong<'de, T: FieldType<'de>, E: Error>(found: impl fmt::Display) -> E {
     E::custom(format_args!("{found} where {} belongs", T::EXPECTED))
 }
 
 struct Optional<T>(PhantomData<T>);
 
-impl<'de, T: Field<'de>> Visitor<'de> for Optional<T> {
+impl<'de, T: FieldType<'de>> Visitor<'de> for Optional<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -23,29 +23,29 @@ pub struct Unread {
 }
 
 /// The commands of one frame.
-pub struct Commands<'a>(Format<'a>);
+pub struct Commands<'a>(CommandSource<'a>);
 
-enum Format<'a> {
+enum CommandSource<'a> {
     Json(Texts<'a>),
     Protobuf(Messages<'a>),
 }
 
 /// The commands of a JSON frame: objects joined by line feeds, other white space, or nothing.
 pub fn commands(frame: &str) -> Commands<'_> {
-    Commands(Format::Json(Texts { frame, start: 0, read: stream(frame), by_line: false }))
+    Commands(CommandSource::Json(Texts { frame, start: 0, read: stream(frame), by_line: false }))
 }
 
 /// The commands of a Protobuf frame, each behind its length.
 pub fn binary_commands(frame: &[u8]) -> Commands<'_> {
-    Commands(Format::Protobuf(Messages::new(frame)))
+    Commands(CommandSource::Protobuf(Messages::new(frame)))
 }
 
 impl Commands<'_> {
     /// How far the frame has been read.
     pub fn byte_offset(&self) -> usize {
         match &self.0 {
-            Format::Json(texts) => texts.byte_offset(),
-            Format::Protobuf(messages) => messages.byte_offset(),
+            CommandSource::Json(texts) => texts.byte_offset(),
+            CommandSource::Protobuf(messages) => messages.byte_offset(),
         }
     }
 }
@@ -55,8 +55,8 @@ impl<'a> Iterator for Commands<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Format::Json(texts) => texts.next(),
-            Format::Protobuf(messages) => messages.next(),
+            CommandSource::Json(texts) => texts.next(),
+            CommandSource::Protobuf(messages) => messages.next(),
         }
     }
 }

@@ -78,7 +78,7 @@ fn message() -> Message {
     }
 }
 
-fn replies() -> Vec<Reply<'static>> {
+fn replies() -> Vec<ClientReply<'static>> {
     let publications =
         vec![Publication { epoch: EPOCH, offset: 301, message: message().into() }; 2];
     let subscribed = SubscribeResult {
@@ -91,9 +91,9 @@ fn replies() -> Vec<Reply<'static>> {
         delta: false,
     };
     vec![
-        Reply::Error(ErrorCode::Internal),
-        Reply::Refused { code: ErrorCode::PermissionDenied, why: "allow_publish isn't set" },
-        Reply::Connect(ConnectResult {
+        ClientReply::Error(ErrorCode::Internal),
+        ClientReply::Refused { code: ErrorCode::PermissionDenied, why: "allow_publish isn't set" },
+        ClientReply::Connect(ConnectResult {
             client: CLIENT,
             version: "0.1.0",
             ttl: Some(3600),
@@ -105,13 +105,13 @@ fn replies() -> Vec<Reply<'static>> {
             node: "n1",
             time_ms: 1_700_000_000_000,
         }),
-        Reply::Subscribe(subscribed),
-        Reply::Unsubscribe,
-        Reply::Publish,
-        Reply::PresenceStats { clients: 2, users: 1 },
-        Reply::Ping,
-        Reply::Rpc(b"{\"node\":\"n1\"}"),
-        Reply::Refresh { client: CLIENT, version: "0.1.0", ttl: Some(60) },
+        ClientReply::Subscribe(subscribed),
+        ClientReply::Unsubscribe,
+        ClientReply::Publish,
+        ClientReply::PresenceStats { clients: 2, users: 1 },
+        ClientReply::Ping,
+        ClientReply::Rpc(b"{\"node\":\"n1\"}"),
+        ClientReply::Refresh { client: CLIENT, version: "0.1.0", ttl: Some(60) },
     ]
 }
 

@@ -17,7 +17,9 @@ pub use delta::changes;
 pub use filter::{Filter, FilterNode};
 pub use frame::{Commands, Unread, binary_commands, commands};
 pub use protobuf::{Emulation, byte_fields, first_message, message_len};
-pub use reply::{ConnectResult, Content, Format, PublicationFields, Push, Reply, SubscribeResult};
+pub use reply::{
+    ClientReply, ConnectResult, Content, Format, PublicationFields, Push, SubscribeResult,
+};
 
 #[cfg(test)]
 mod golden;

@@ -29,7 +29,7 @@ impl Format {
     }
 
     /// Appends a reply to the messages of a frame.
-    pub fn reply(self, frame: &mut Vec<u8>, id: u32, reply: &Reply<'_>) {
+    pub fn reply(self, frame: &mut Vec<u8>, id: u32, reply: &ClientReply<'_>) {
         match self {
             Self::Json => json::append(frame, |message| reply.write(id, message)),
             Self::Protobuf => protobuf::append(frame, |message| reply.write(id, message)),
@@ -48,7 +48,7 @@ impl Format {
 /// The answer to a command. Presence and history have functions of their own: [`Format::begin_presence`],
 /// [`Format::begin_history`].
 #[derive(Debug)]
-pub enum Reply<'a> {
+pub enum ClientReply<'a> {
     /// The command failed.
     Error(ErrorCode),
     /// The command failed, with an explanation.
@@ -239,7 +239,7 @@ impl<'a> From<&'a Publication> for PublicationFields<'a> {
     }
 }
 
-impl Reply<'_> {
+impl ClientReply<'_> {
     fn write<W: Writer>(&self, id: u32, to: &mut W) {
         to.number(("id", 1), u64::from(id));
         match self {

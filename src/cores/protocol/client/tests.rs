@@ -19,7 +19,7 @@ fn message(data: &'static str) -> Arc<Message> {
     Arc::new(Message { data: Bytes::from_static(data.as_bytes()), ..Message::default() })
 }
 
-fn reply(id: u32, reply: &Reply<'_>) -> Value {
+fn reply(id: u32, reply: &ClientReply<'_>) -> Value {
     let mut frame = Vec::new();
     Format::Json.reply(&mut frame, id, reply);
     serde_json::from_slice(&frame).expect("valid JSON")
@@ -104,27 +104,27 @@ fn connect_carries_positions_and_unknown_fields_are_skipped() {
 #[test]
 fn replies_leave_out_what_is_empty() {
     assert_eq!(
-        reply(4, &Reply::Error(ErrorCode::PermissionDenied)),
+        reply(4, &ClientReply::Error(ErrorCode::PermissionDenied)),
         json!({"id":4,"error":{"code":103,"message":"permission denied"}})
     );
     assert_eq!(
-        reply(5, &Reply::Error(ErrorCode::Internal)),
+        reply(5, &ClientReply::Error(ErrorCode::Internal)),
         json!({"id":5,"error":{"code":100,"message":"internal server error","temporary":true}})
     );
-    let chosen = Reply::Chosen { code: 403, message: "no \"way\"", temporary: true };
+    let chosen = ClientReply::Chosen { code: 403, message: "no \"way\"", temporary: true };
     assert_eq!(
         reply(5, &chosen),
         json!({"id":5,"error":{"code":403,"message":"no \"way\"","temporary":true}})
     );
-    let chosen = Reply::Chosen { code: 403, message: "", temporary: false };
+    let chosen = ClientReply::Chosen { code: 403, message: "", temporary: false };
     assert_eq!(reply(5, &chosen), json!({"id":5,"error":{"code":403,"message":""}}));
     assert_eq!(
-        reply(6, &Reply::Subscribe(SubscribeResult::default())),
+        reply(6, &ClientReply::Subscribe(SubscribeResult::default())),
         json!({"id":6,"subscribe":{}})
     );
-    assert_eq!(reply(7, &Reply::Publish), json!({"id":7,"publish":{}}));
+    assert_eq!(reply(7, &ClientReply::Publish), json!({"id":7,"publish":{}}));
     assert_eq!(
-        reply(8, &Reply::PresenceStats { clients: 0, users: 0 }),
+        reply(8, &ClientReply::PresenceStats { clients: 0, users: 0 }),
         json!({"id":8,"presence_stats":{"num_clients":0,"num_users":0}})
     );
 }
@@ -142,7 +142,7 @@ fn a_recovered_subscription() {
         delta: false,
     };
     assert_eq!(
-        reply(3, &Reply::Subscribe(result)),
+        reply(3, &ClientReply::Subscribe(result)),
         json!({"id":3,"subscribe":{"recoverable":true,"positioned":true,
             "epoch":"3.4.00000000000000000000000000000009","offset":7,
             "publications":[{"data":{},"offset":8}],"recovered":true,"was_recovering":true,
@@ -167,7 +167,7 @@ fn connect_reply() {
         time_ms: 5,
     };
     assert_eq!(
-        reply(1, &Reply::Connect(result)),
+        reply(1, &ClientReply::Connect(result)),
         json!({"id":1,"connect":{"client":"00000000000000000000000000000001","version":"0.1.0",
             "expires":true,"ttl":60,"data":{"a":1},
             "subs":{"#a\"":{"recoverable":true,"positioned":true,"epoch":"3.4.00000000000000000000000000000009"}},
@@ -225,8 +225,8 @@ fn other_pushes() {
 #[test]
 fn messages_of_a_frame_are_joined_by_line_feeds() {
     let mut frame = Vec::new();
-    Format::Json.reply(&mut frame, 1, &Reply::Publish);
-    Format::Json.reply(&mut frame, 2, &Reply::Ping);
+    Format::Json.reply(&mut frame, 1, &ClientReply::Publish);
+    Format::Json.reply(&mut frame, 2, &ClientReply::Ping);
     assert_eq!(frame, b"{\"id\":1,\"publish\":{}}\n{\"id\":2,\"ping\":{}}");
 }
 

@@ -27,7 +27,7 @@ pub enum Revoked {
 
 /// The value of the attribute.
 #[derive(Serialize, Deserialize)]
-struct Value {
+struct RevocationAttribute {
     ttl_ms: u64,
     revoked: Revoked,
 }
@@ -48,7 +48,8 @@ impl Revoked {
             Self::Token(id) => format!("{RESERVED}{:032x}", xxh3_128(id.as_bytes())).into(),
             Self::MadeBefore(_) => MADE_BEFORE.into(),
         };
-        let value = serde_json::to_vec(&Value { ttl_ms, revoked: self }).unwrap_or_default();
+        let value =
+            serde_json::to_vec(&RevocationAttribute { ttl_ms, revoked: self }).unwrap_or_default();
         UserChange::Set { key, value: value.into() }
     }
 
@@ -58,7 +59,7 @@ impl Revoked {
         if !is_reserved(key) {
             return None;
         }
-        let Value { ttl_ms, revoked } = serde_json::from_slice(value).ok()?;
+        let RevocationAttribute { ttl_ms, revoked } = serde_json::from_slice(value).ok()?;
         Some((revoked, ttl_ms))
     }
 }

@@ -1,6 +1,6 @@
 //! Reads through a gateway: which questions it sends to owners, and which clients get the answers.
 use super::*;
-use crate::delivery::shared::Reader;
+use crate::delivery::shared::AnswerEncoding;
 use crate::protocol::ids::Epoch;
 use crate::protocol::peer::{Answer, Lane, Query};
 
@@ -94,8 +94,8 @@ fn all_who_ask_at_once_are_given_the_same_presence() {
     }
     let shared: Vec<_> = gateway.replies.iter().map(|(_, reply)| reply).collect();
     let [_, Reply::Read(one), Reply::Read(other)] = &shared[..] else { panic!("{shared:?}") };
-    one.encoded(Reader::Client, || "encoded once".into());
-    assert_eq!(other.encoded(Reader::Client, || "encoded again".into()), "encoded once");
+    one.encoded(AnswerEncoding::Client, || "encoded once".into());
+    assert_eq!(other.encoded(AnswerEncoding::Client, || "encoded again".into()), "encoded once");
 }
 
 #[test]

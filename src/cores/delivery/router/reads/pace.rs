@@ -11,7 +11,7 @@ const ANSWER_BYTES: u64 = 1 << 10;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ReadPace {
     /// Bytes that aren't paid for yet.
     owed: u64,
     paid: Millis,
@@ -21,7 +21,7 @@ pub(super) struct Pace {
     longest: u64,
 }
 
-impl Pace {
+impl ReadPace {
     /// Pays for the time that has passed; `nodes` share the owner's time.
     pub(super) fn pass(&mut self, now: Millis, nodes: usize) {
         let paid = now.since(self.paid) * BYTES_A_MS / nodes.max(1) as u64;
@@ -68,7 +68,7 @@ mod tests {
 
     /// How many answers of this length come within a second, if each comes at once.
     fn in_a_second(bytes: usize, nodes: usize) -> u64 {
-        let (mut pace, mut answers) = (Pace::default(), 0);
+        let (mut pace, mut answers) = (ReadPace::default(), 0);
         for now in 0..1_000 {
             pace.pass(Millis(now), nodes);
             while pace.allows() {
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_first_answer_tells_how_many_may_be_awaited_at_once() {
-        let mut pace = Pace::default();
+        let mut pace = ReadPace::default();
         assert!(pace.allows());
         pace.begin();
         assert!(!pace.allows());

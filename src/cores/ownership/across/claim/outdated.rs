@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::Claim;
 use crate::mutant::{Rule, without};
 use crate::ownership::slot::audience::Audience;
-use crate::ownership::slot::parked::Request;
+use crate::ownership::slot::parked::OwnerRequest;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{PeerFrame, Query};
 
@@ -25,7 +25,7 @@ impl Outdated {
     }
 
     /// Whether a request has nothing to say any more. `audience` has what the gateways told with their promises.
-    pub(super) fn covers(&self, request: &Request, audience: Option<&Audience>) -> bool {
+    pub(super) fn covers(&self, request: &OwnerRequest, audience: Option<&Audience>) -> bool {
         if without(Rule::LatestInterest) {
             return false;
         }

@@ -8,7 +8,7 @@ use super::keys::Used;
 use super::loose::{Arrived, Loose};
 use crate::mutant::{Rule, without};
 use crate::ownership::data::stream::{Entry, Merged, Stream};
-use crate::ownership::data::user::Record;
+use crate::ownership::data::user::UserRecord;
 use crate::ownership::data::values::ValueTable;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Position, Slot};
@@ -93,7 +93,7 @@ impl Holding {
         let events = events.filter(|events| *events != EventsCopy::default());
         events.into_iter().for_each(|events| self.merge_events(events, now));
         for user in copy.users {
-            let mut record = self.users.get_or_insert_with(&user.user, || Record::new(now));
+            let mut record = self.users.get_or_insert_with(&user.user, || UserRecord::new(now));
             record.merge(user, now);
         }
         self.users.retain(|record| !record.is_empty());

@@ -1,7 +1,7 @@
 //! The records of a slot's users, by inbox. The slot's owner decides how they are changed and when they are
 //! forgotten. `user` says what a record is.
 use super::Holding;
-use crate::ownership::data::user::{News, Record};
+use crate::ownership::data::user::{UserNews, UserRecord};
 use crate::ownership::data::values::STALE_VALUES_MS;
 use crate::protocol::channel::Channel;
 use crate::protocol::message::OperationId;
@@ -10,12 +10,12 @@ use crate::protocol::user::{Stamp, Stamped};
 
 impl Holding {
     /// The record of the user whose inbox this is.
-    pub fn user(&self, user: &Channel) -> Option<&Record> {
+    pub fn user(&self, user: &Channel) -> Option<&UserRecord> {
         self.users.get(user)
     }
 
     /// All records, in the order of the inboxes.
-    pub fn users(&self) -> impl Iterator<Item = (&Channel, &Record)> {
+    pub fn users(&self) -> impl Iterator<Item = (&Channel, &UserRecord)> {
         self.users.iter()
     }
 
@@ -32,13 +32,13 @@ impl Holding {
         if let Some(operation) = operation {
             self.applied.note(operation);
         }
-        let mut record = self.users.get_or_insert_with(user, || Record::new(now));
+        let mut record = self.users.get_or_insert_with(user, || UserRecord::new(now));
         record.apply(stamped, ttl_ms, now);
     }
 
     /// Notes that a change is committed, and returns what subscribers must be told of.
-    pub fn commit_user(&mut self, user: &Channel, stamped: &Stamped) -> News {
-        self.users.get_mut(user).map_or(News::None, |mut record| record.commit(stamped))
+    pub fn commit_user(&mut self, user: &Channel, stamped: &Stamped) -> UserNews {
+        self.users.get_mut(user).map_or(UserNews::None, |mut record| record.commit(stamped))
     }
 
     /// Records with tombstones that nobody needs any more, and the stamp up to which that is so.

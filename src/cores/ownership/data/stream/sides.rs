@@ -26,11 +26,11 @@ const SIDE_BYTES: usize = size_of::<(Position, OperationId)>() / 2 * 3;
 
 /// See the module. Two of them are merged by union, so the order doesn't matter. Only `gone` and `taken`
 /// belong to one line alone.
-pub(super) type Sides = Rare<Known>;
+pub(super) type Sides = Rare<KnownSides>;
 
 /// All that a stream remembers of its sides.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct KnownSides {
     epochs: BTreeMap<StreamEpoch, Side>,
     names: BTreeMap<Position, OperationId>,
     gone: Gone,
@@ -39,7 +39,7 @@ pub(crate) struct Known {
     taken: BTreeMap<StreamEpoch, u64>,
 }
 
-impl HasNothing for Known {
+impl HasNothing for KnownSides {
     const NOTHING: &'static Self = &Self {
         epochs: BTreeMap::new(),
         names: BTreeMap::new(),
@@ -53,7 +53,7 @@ impl HasNothing for Known {
 /// A client before this offset can resume only if it has already passed the dropped publications.
 type Gone = BTreeMap<Position, u64>;
 
-/// The part of `Known` that belongs to one line alone.
+/// The part of `KnownSides` that belongs to one line alone.
 #[derive(Default)]
 pub(super) struct OfLine {
     gone: Gone,
@@ -78,7 +78,7 @@ pub(super) struct Seen {
 
 impl Sides {
     pub(super) fn from_copy(copy: SidesCopy) -> Self {
-        let mut sides = Self::new(Known {
+        let mut sides = Self::new(KnownSides {
             epochs: copy.epochs.into_iter().map(|of| (of.epoch, of.side)).collect(),
             names: copy.names.into_iter().map(|name| (name.position, name.operation)).collect(),
             gone: copy.gone.into_iter().map(|gone| (gone.last, gone.before)).collect(),
@@ -89,7 +89,7 @@ impl Sides {
     }
 
     pub(super) fn copy(&self) -> SidesCopy {
-        let Known { epochs, names, gone, taken } = &**self;
+        let KnownSides { epochs, names, gone, taken } = &**self;
         let epochs = epochs.iter().map(|(&epoch, &side)| SideEpoch { epoch, side });
         let names = names.iter().map(|(&position, &operation)| SideName { position, operation });
         let gone = gone.iter().map(|(&last, &before)| DroppedSide { last, before });
@@ -116,7 +116,7 @@ impl Sides {
         if self.is_bare() {
             return 0;
         }
-        let Known { epochs, names, gone, taken } = &**self;
+        let KnownSides { epochs, names, gone, taken } = &**self;
         (epochs.len() + names.len() + gone.len() + taken.len()) * SIDE_BYTES
     }
 
@@ -417,7 +417,7 @@ impl Stream {
     /// twice. Returns whether anything was forgotten.
     pub(super) fn forget_sides(&mut self) -> bool {
         self.sides.tidy();
-        let Known { epochs, names, taken, .. } = &*self.sides;
+        let KnownSides { epochs, names, taken, .. } = &*self.sides;
         if epochs.is_empty() && names.is_empty() && taken.is_empty() {
             return false;
         }
@@ -426,7 +426,7 @@ impl Stream {
         let before = (epochs.len(), names.len(), taken.len());
         let parted = self.sides.parted(&ends);
         let low = self.low;
-        let Known { epochs, names, taken, .. } = &mut *self.sides;
+        let KnownSides { epochs, names, taken, .. } = &mut *self.sides;
         taken.retain(|epoch, upto| ends.get(epoch).is_none_or(|end| *upto > *end));
         epochs.retain(|epoch, _| {
             let kept = parted.get(epoch).copied().flatten().is_some_and(|parted| parted >= low);

@@ -25,8 +25,8 @@ fn delete(key: &str) -> UserChange {
 }
 
 /// A record after these changes. Each has an index, and all are committed.
-fn record(changes: &[UserChange]) -> Record {
-    let mut record = Record::new(NOW);
+fn record(changes: &[UserChange]) -> UserRecord {
+    let mut record = UserRecord::new(NOW);
     for (index, change) in (1..).zip(changes) {
         record.apply(Stamped { stamp: stamp(1, index), change: change.clone() }, TTL_MS, NOW);
     }
@@ -34,14 +34,14 @@ fn record(changes: &[UserChange]) -> Record {
     record
 }
 
-fn merged(mut one: Record, other: &Record) -> Record {
+fn merged(mut one: UserRecord, other: &UserRecord) -> UserRecord {
     for copy in other.copies(&channel("#u"), NOW) {
         one.merge(copy, NOW);
     }
     one
 }
 
-fn shown(record: &Record) -> Vec<(String, String)> {
+fn shown(record: &UserRecord) -> Vec<(String, String)> {
     let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     let attributes = record.attributes(None);
     attributes.iter().map(|it| (it.key.to_string(), text(&it.value))).collect()
@@ -49,7 +49,7 @@ fn shown(record: &Record) -> Vec<(String, String)> {
 
 #[test]
 fn the_later_change_of_a_field_counts_in_whatever_order_they_come() {
-    let mut one = Record::new(NOW);
+    let mut one = UserRecord::new(NOW);
     let old = Stamped { stamp: stamp(1, 9), change: set("k", "1") };
     let new = Stamped { stamp: stamp(2, 1), change: delete("k") };
     assert!(one.apply(new, TTL_MS, NOW));
@@ -75,18 +75,18 @@ fn only_what_is_committed_is_shown_also_under_what_is_not() {
 
 #[test]
 fn a_commit_tells_whether_subscriptions_have_changed() {
-    let mut one = Record::new(NOW);
+    let mut one = UserRecord::new(NOW);
     let mut change = |index, change| {
         let stamped = Stamped { stamp: stamp(1, index), change };
         one.apply(stamped.clone(), TTL_MS, NOW);
         one.commit(&stamped)
     };
     let news = || channel("news");
-    assert_eq!(change(1, UserChange::Unsubscribe(news())), News::None);
-    assert_eq!(change(2, UserChange::Subscribe(news())), News::Connections);
-    assert_eq!(change(3, UserChange::Subscribe(news())), News::None);
-    assert_eq!(change(4, set("k", "1")), News::None);
-    assert_eq!(change(5, UserChange::Unsubscribe(news())), News::Connections);
+    assert_eq!(change(1, UserChange::Unsubscribe(news())), UserNews::None);
+    assert_eq!(change(2, UserChange::Subscribe(news())), UserNews::Connections);
+    assert_eq!(change(3, UserChange::Subscribe(news())), UserNews::None);
+    assert_eq!(change(4, set("k", "1")), UserNews::None);
+    assert_eq!(change(5, UserChange::Unsubscribe(news())), UserNews::Connections);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_record_with_something_in_it_is_never_idle() {
 fn an_expired_tombstone_is_not_brought_back() {
     let stray = record(&[delete("k")]);
     let late = NOW + 2 * TTL_MS;
-    let mut owner = Record::new(late);
+    let mut owner = UserRecord::new(late);
     stray.copies(&channel("#u"), late).into_iter().for_each(|copy| owner.merge(copy, late));
     assert!(owner.is_empty());
 }
@@ -168,10 +168,10 @@ fn change() -> impl Strategy<Value = UserChange> {
 
 /// Records as nodes hold them: changes of several owners, some of them committed. Here two changes may have
 /// the same stamp, which no owner does.
-fn any_record() -> impl Strategy<Value = Record> {
+fn any_record() -> impl Strategy<Value = UserRecord> {
     let one = (1_u64..4, 1_u64..6, change(), any::<bool>());
     prop::collection::vec(one, 0..12).prop_map(|changes| {
-        let mut record = Record::new(NOW);
+        let mut record = UserRecord::new(NOW);
         for (term, index, change, committed) in changes {
             let stamped = Stamped { stamp: stamp(term, index), change };
             record.apply(stamped.clone(), TTL_MS, NOW);
@@ -184,7 +184,7 @@ fn any_record() -> impl Strategy<Value = Record> {
 }
 
 /// Everything on which merged records must agree.
-fn state(record: &Record) -> (Vec<Stamped>, u64) {
+fn state(record: &UserRecord) -> (Vec<Stamped>, u64) {
     let mut hash = Xxh3::new();
     record.update(&mut hash);
     (record.changes().cloned().collect(), hash.digest())
@@ -213,7 +213,7 @@ proptest! {
 
     #[test]
     fn forgetting_leaves_what_is_alive(one in any_record()) {
-        let alive = |r: &Record| -> Vec<Stamped> {
+        let alive = |r: &UserRecord| -> Vec<Stamped> {
             r.changes().filter(|s| !s.change.is_tombstone()).cloned().collect()
         };
         let mut left = one.clone();

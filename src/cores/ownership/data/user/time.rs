@@ -1,10 +1,10 @@
 //! The effects of time on a user's record: revocations end, and fields that nobody needs any more are deleted
 //! and forgotten.
-use super::{FieldState, Record};
+use super::{FieldState, UserRecord};
 use crate::protocol::time::Millis;
 use crate::protocol::user::{Revoked, Stamp, Stamped, UserChange, is_reserved};
 
-impl Record {
+impl UserRecord {
     /// Notes that this node owns the record, or is to hold it.
     pub fn touch(&mut self, now: Millis) {
         self.touched = now;

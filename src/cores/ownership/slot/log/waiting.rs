@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use super::Log;
 use crate::mutant::{Rule, without};
 use crate::ownership::slot::out::Out;
-use crate::ownership::slot::parked::Request;
+use crate::ownership::slot::parked::OwnerRequest;
 use crate::ownership::slot::values::WaitingValues;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Position};
@@ -46,7 +46,7 @@ pub(crate) struct WaitingChange {
     pub(crate) place: Option<ChangePlace>,
     pub(crate) results: Results,
     /// Requests that are served when it is committed.
-    pub(crate) asks: Vec<Request>,
+    pub(crate) asks: Vec<OwnerRequest>,
 }
 
 impl WaitingChange {
@@ -75,7 +75,11 @@ impl Log {
     /// waits, too, so that subscribers get it after the earlier ones. An operation doesn't wait here, because it is
     /// committed after the earlier ones anyway. The interest of a gateway waits only for questions: an earlier end of a
     /// subscription would otherwise end a newer one. Returns the request if it needn't wait.
-    pub(crate) fn defer_behind(&mut self, request: Request, out: &mut Out) -> Option<Request> {
+    pub(crate) fn defer_behind(
+        &mut self,
+        request: OwnerRequest,
+        out: &mut Out,
+    ) -> Option<OwnerRequest> {
         match &request.frame {
             // Its answer waits instead; see `values/reads.rs`.
             PeerFrame::Ask { query: Query::Values(_), .. } => return Some(request),

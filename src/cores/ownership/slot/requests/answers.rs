@@ -6,7 +6,7 @@ use crate::ownership::slot::audience::Crowd;
 use crate::ownership::slot::host::SlotContext;
 use crate::ownership::slot::log::ChangePlace;
 use crate::ownership::slot::owned::{Owned, OwnedSlot};
-use crate::ownership::slot::parked::Request;
+use crate::ownership::slot::parked::OwnerRequest;
 use crate::ownership::slot::values::OwnedValues;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
@@ -48,7 +48,7 @@ impl Owned {
 
 impl OwnedSlot<'_> {
     /// Answers a question, or keeps it until what it is about is committed.
-    pub(super) fn answer(&mut self, request: Request, cx: &mut SlotContext<'_>) {
+    pub(super) fn answer(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         let from = request.from;
         let PeerFrame::Ask { number, channel, options, query, .. } = &request.frame else {
             return;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use super::wire::{Decode, Fault, Fields, Value, bytes, read};
+use super::wire::{Decode, Fault, Fields, WireValue, bytes, read};
 use crate::protocol::client::command::{
     ChannelRequest, Command, ConnectRequest, HistoryRequest, Limit, PublishRequest, RefreshRequest,
     RpcRequest, SendRequest, Since, SubRefreshRequest, SubscribeRequest,
@@ -22,7 +22,7 @@ const ID: u32 = 1;
 macro_rules! decode {
     ($message:ty, $this:ident, $value:ident: $($number:pat => $take:expr,)+) => {
         impl<'a> Decode<'a> for $message {
-            fn take(&mut $this, number: u32, $value: Value<'a>) -> Result<(), Fault> {
+            fn take(&mut $this, number: u32, $value: WireValue<'a>) -> Result<(), Fault> {
                 match number {
                     $($number => $take,)+
                     _ => {}
@@ -75,7 +75,7 @@ impl<'a> Iterator for Messages<'a> {
 /// Names a command that can't be read.
 fn unread(message: &[u8], why: &Fault) -> Unread {
     let ids = Fields(message).map_while(Result::ok).filter_map(|(number, value)| match value {
-        Value::Number(id) if number == ID => Some(id.try_into().unwrap_or(0)),
+        WireValue::Number(id) if number == ID => Some(id.try_into().unwrap_or(0)),
         _ => None,
     });
     Unread { id: ids.last().unwrap_or(0), why: why.to_string() }
@@ -95,7 +95,7 @@ pub fn first_message(mut messages: &[u8]) -> &[u8] {
 /// The fields of a message that hold bytes, with their numbers.
 pub fn byte_fields(message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     Fields(message).map_while(Result::ok).filter_map(|(number, value)| match value {
-        Value::Bytes(bytes) => Some((number, bytes)),
+        WireValue::Bytes(bytes) => Some((number, bytes)),
         _ => None,
     })
 }
@@ -149,7 +149,7 @@ decode! { ConnectRequest<'a>, self, value:
     // Other data than JSON means nothing to this server.
     2 => self.data = json(value.bytes("data")?),
     3 => {
-        let mut entry = Entry::default();
+        let mut entry = SubscriptionEntry::default();
         value.message("subs", &mut entry)?;
         self.subs.insert(entry.channel.into_owned(), entry.request);
     },
@@ -159,12 +159,12 @@ decode! { ConnectRequest<'a>, self, value:
 
 /// An entry of a map from channels to requests.
 #[derive(Default)]
-struct Entry<'a> {
+struct SubscriptionEntry<'a> {
     channel: Cow<'a, str>,
     request: SubscribeRequest<'a>,
 }
 
-decode! { Entry<'a>, self, value:
+decode! { SubscriptionEntry<'a>, self, value:
     1 => self.channel = value.text("key")?,
     2 => value.message("value", &mut self.request)?,
 }
@@ -193,7 +193,7 @@ struct Branch {
 }
 
 impl<'a> Decode<'a> for Branch {
-    fn take(&mut self, number: u32, value: Value<'a>) -> Result<(), Fault> {
+    fn take(&mut self, number: u32, value: WireValue<'a>) -> Result<(), Fault> {
         let node = &mut self.node;
         match number {
             1 => node.op = value.text("op")?.into_owned(),

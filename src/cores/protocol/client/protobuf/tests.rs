@@ -2,13 +2,13 @@
 use std::sync::Arc;
 
 use crate::protocol::client::{
-    Command, Content, Format, Method, PublicationFields, Push, Reply, Unread, binary_commands,
-    message_len,
+    ClientReply, Command, Content, Format, Method, PublicationFields, Push, Unread,
+    binary_commands, message_len,
 };
 use crate::protocol::message::Message;
 
 use super::behind_length;
-use super::wire::{Fields, Value};
+use super::wire::{Fields, WireValue};
 
 /// A frame of messages, each behind its length.
 fn frame(messages: &[&[u8]]) -> Vec<u8> {
@@ -95,7 +95,7 @@ fn commands_of_version_1_are_known_as_such() {
 fn bytes(message: &[u8], wanted: u32) -> &[u8] {
     let found = Fields(message).map(|field| field.expect("valid")).find(|field| field.0 == wanted);
     match found {
-        Some((_, Value::Bytes(bytes))) => bytes,
+        Some((_, WireValue::Bytes(bytes))) => bytes,
         other => panic!("field {wanted} is {other:?}"),
     }
 }
@@ -116,7 +116,7 @@ fn every_message_stands_behind_its_length() {
         Format::Protobuf.push(&mut frame, &Push::Publication { channel: "c", publication });
         let push = message_len(&frame);
         assert_eq!(push, frame.len());
-        Format::Protobuf.reply(&mut frame, 1, &Reply::Publish);
+        Format::Protobuf.reply(&mut frame, 1, &ClientReply::Publish);
         assert_eq!(message_len(&frame), push, "the first of two");
         let prefix = frame.iter().take_while(|byte| **byte > 0x7f).count() + 1;
         if length > 0 {

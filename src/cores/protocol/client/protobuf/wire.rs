@@ -42,7 +42,7 @@ impl fmt::Display for Fault {
 /// A message that can be read.
 pub(super) trait Decode<'a> {
     /// Takes a field, and skips one that it doesn't know.
-    fn take(&mut self, number: u32, value: Value<'a>) -> Result<(), Fault>;
+    fn take(&mut self, number: u32, value: WireValue<'a>) -> Result<(), Fault>;
 }
 
 /// Reads a message into one that may have some fields already. As in all Protobuf decoders, the last of several
@@ -58,7 +58,7 @@ pub(super) fn read<'a>(bytes: &'a [u8], into: &mut impl Decode<'a>) -> Result<()
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
-    type Item = Result<(u32, Value<'a>), Fault>;
+    type Item = Result<(u32, WireValue<'a>), Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
@@ -72,16 +72,16 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-fn field<'a>(rest: &mut &'a [u8]) -> Result<(u32, Value<'a>), Fault> {
+fn field<'a>(rest: &mut &'a [u8]) -> Result<(u32, WireValue<'a>), Fault> {
     let tag = number(rest)?;
     let field = u32::try_from(tag >> 3).map_err(|_| "a field has too high a number")?;
     let kind = (tag & 7) as u8;
     let value = match (kind, FIXED.iter().find(|(fixed, _)| *fixed == kind)) {
-        (NUMBER, _) => Value::Number(number(rest)?),
-        (BYTES, _) => Value::Bytes(bytes(rest)?),
+        (NUMBER, _) => WireValue::Number(number(rest)?),
+        (BYTES, _) => WireValue::Bytes(bytes(rest)?),
         (_, Some((_, length))) => {
             cut(rest, *length as u64)?;
-            Value::Fixed
+            WireValue::Fixed
         }
         _ => return Err(format!("field {field} has the unknown wire type {kind}").into()),
     };
@@ -117,13 +117,13 @@ fn number(rest: &mut &[u8]) -> Result<u64, Fault> {
 
 /// The value of a field.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Value<'a> {
+pub(super) enum WireValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
     Fixed,
 }
 
-impl<'a> Value<'a> {
+impl<'a> WireValue<'a> {
     pub(super) fn number(self, name: &'static str) -> Result<u64, Fault> {
         match self {
             Self::Number(number) => Ok(number),
