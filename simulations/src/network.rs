@@ -12,6 +12,9 @@ use orbweb::protocol::peer::{Lane, PeerFrame};
 
 use crate::options::Swarm;
 
+/// Most frames fit into this.
+const USUAL_BYTES: usize = 256;
+
 /// A frame on its way.
 #[derive(Clone)]
 pub(crate) struct Flight {
@@ -23,7 +26,7 @@ pub(crate) struct Flight {
 
 impl Flight {
     pub(crate) fn frame(&self) -> anyhow::Result<PeerFrame> {
-        rmp_serde::from_slice(&self.bytes).context("a frame that was encoded can be decoded")
+        PeerFrame::decode(&self.bytes).context("a frame that was encoded can be decoded")
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -142,7 +145,8 @@ impl Network {
         now: u64,
         random: &mut StdRng,
     ) -> anyhow::Result<Vec<(u64, Flight)>> {
-        let bytes = rmp_serde::to_vec(frame).context("a frame can be encoded")?;
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        frame.encode(&mut bytes).context("a frame can be encoded")?;
         let delay = random.random_range(1..=self.swarm.latency_ms.max(1));
         let mut happens = |rate: u32| !self.healed && random.random_range(0..10_000) < rate;
         let lost = happens(self.swarm.loss);

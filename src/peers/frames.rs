@@ -6,7 +6,6 @@ use thiserror::Error;
 
 use crate::protocol::ids::Incarnation;
 use crate::protocol::link::{LinkFrame, LinkFrameError};
-use crate::protocol::packed;
 pub use crate::protocol::peer::FRAME_BYTES_MAX;
 use crate::protocol::peer::PeerFrame;
 
@@ -92,7 +91,7 @@ impl EncodedFrame {
     pub(super) fn new(frame: &PeerFrame) -> Result<Self, FrameError> {
         let mut bytes = Vec::with_capacity(SMALL_BYTES);
         bytes.extend_from_slice(&[0; LENGTH_BYTES + 1]);
-        rmp_serde::encode::write(&mut bytes, frame)?;
+        frame.encode(&mut bytes)?;
         let content = bytes.len() - LENGTH_BYTES;
         if content > FRAME_BYTES_MAX {
             return Err(FrameError::TooLong { bytes: content, limit: FRAME_BYTES_MAX });
@@ -143,7 +142,7 @@ impl LaneFrame {
 
 /// Reads a peer frame.
 pub(super) fn decode(bytes: &[u8]) -> Result<PeerFrame, FrameError> {
-    Ok(packed::read(bytes)?)
+    Ok(PeerFrame::decode(bytes)?)
 }
 
 /// Cuts a stream into frames.

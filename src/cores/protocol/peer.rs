@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::channel::{Channel, ChannelOptions};
 use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use super::message::{ClientInfo, Message, Publication};
+use super::packed;
 pub use change::{Change, FollowedSlot, SlotTail, TailAck};
 pub use claim::{ClaimAnswer, Vanished};
 pub use copy::{
@@ -386,6 +387,19 @@ pub enum PeerFrame {
 }
 
 impl PeerFrame {
+    /// Appends its MessagePack to `bytes`. Other crates call this and [`Self::decode`], because each crate that uses
+    /// serde on a frame compiles the codec of all frames again, which takes minutes.
+    #[inline(never)]
+    pub fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), rmp_serde::encode::Error> {
+        rmp_serde::encode::write(bytes, self)
+    }
+
+    /// Reads a frame.
+    #[inline(never)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        packed::read(bytes)
+    }
+
     /// Whether it is for other parts of the node than the cores.
     pub fn is_for_shells(&self) -> bool {
         matches!(
