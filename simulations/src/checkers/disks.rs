@@ -6,8 +6,12 @@ use anyhow::ensure;
 use orbweb::delivery::core::Core;
 use orbweb::ownership::holding::Holding;
 use orbweb::ownership::replay::OnDisk;
+use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::Slot;
+use orbweb::protocol::message::OperationId;
 use orbweb::protocol::time::Millis;
+use orbweb::protocol::user::{Stamp, Stamped};
+use orbweb::protocol::value::ValueKey;
 
 use super::kept::payload;
 use crate::clients::{Clients, FLEETING};
@@ -16,17 +20,21 @@ use crate::clients::{Clients, FLEETING};
 /// anew once if the publication is merged into a stream.
 const MAY_LAST_MS: u64 = 2 * FLEETING.history_ttl_ms + 400;
 
-/// All of a holding that doesn't expire within a run, as text.
-fn lasting(holding: &Holding) -> BTreeSet<String> {
+/// A part of a holding that doesn't expire within a run.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Lasting<'a> {
+    Publication(&'a Channel, OperationId),
+    User(&'a Channel, Vec<&'a Stamped>),
+    Value(ValueKey, Stamp),
+}
+
+fn lasting(holding: &Holding) -> BTreeSet<Lasting<'_>> {
     let publications = holding.publications();
     let lasting = publications.filter(|(channel, ..)| channel.as_str().starts_with('c'));
-    let lasting = lasting.map(|(channel, operation, _)| format!("{channel}: {operation:?}"));
-    let records = holding.users().map(|(user, record)| {
-        let changes: Vec<_> = record.changes().collect();
-        format!("{user}: {changes:?}")
-    });
-    let values = holding.values.copies(Millis(0)).map(|it| format!("{:?}: {:?}", it.key, it.stamp));
-    lasting.chain(records).chain(values).collect()
+    let lasting = lasting.map(|(channel, operation, _)| Lasting::Publication(channel, operation));
+    let users = holding.users().map(|(user, it)| Lasting::User(user, it.changes().collect()));
+    let values = holding.values.copies(Millis(0)).map(|it| Lasting::Value(it.key, it.stamp));
+    lasting.chain(users).chain(values).collect()
 }
 
 /// Compares a disk, right after a sync, with what its node holds.
@@ -35,11 +43,11 @@ pub(crate) fn check(kept: &OnDisk, core: &Core, slots: u16) -> anyhow::Result<()
         let held = core.ownership().holding(slot).map(lasting).unwrap_or_default();
         let on_disk = kept.holdings().find(|(other, _)| *other == slot);
         let on_disk = on_disk.map(|(_, holding)| lasting(holding)).unwrap_or_default();
-        let lacks: Vec<_> = held.difference(&on_disk).take(3).collect();
-        let has: Vec<_> = on_disk.difference(&held).take(3).collect();
         ensure!(
-            lacks.is_empty() && has.is_empty(),
-            "I14: the disk lacks {lacks:?} of {slot:?}, and has {has:?} instead"
+            held == on_disk,
+            "I14: the disk lacks {:?} of {slot:?}, and has {:?} instead",
+            held.difference(&on_disk).take(3).collect::<Vec<_>>(),
+            on_disk.difference(&held).take(3).collect::<Vec<_>>(),
         );
     }
     Ok(())
