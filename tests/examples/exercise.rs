@@ -1,6 +1,8 @@
 //! The work for which the shipped binary is optimised: users of two nodes connect, and publish to each other
-//! and to rooms, with and without history, and PHP to browsers. `.ci/dist` runs `exercise BINARY FOLDER` with a `BINARY` that
-//! counts what it does. It needs nothing but the standard library, and waits for every delivery.
+//! and to rooms, with and without history, and PHP to browsers. `.ci/dist` runs `exercise BINARY FOLDER ROUNDS` with a
+//! `BINARY` that counts what it does. In each round, each user publishes once to each kind of channel.
+//!
+//! It needs nothing but the standard library, and waits for every delivery.
 #![expect(clippy::print_stdout, reason = "what was done is what it tells")]
 #[path = "exercise/php.rs"]
 mod php;
@@ -19,8 +21,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const USERS: usize = 40;
 /// The members of each room; half of them are on each node.
 const MEMBERS: usize = 10;
-/// How often each user publishes to each kind of channel.
-const ROUNDS: usize = 1_500;
+/// The rounds of users for each round of PHP.
+const ROUNDS_FOR_PHP: usize = 3;
 /// How long to wait for a node that starts, and for an answer.
 const PATIENCE: Duration = Duration::from_secs(30);
 const TEXT: &str = "a line of what people say to each other, neither short nor long";
@@ -48,9 +50,11 @@ workers_advertise = "127.0.0.1:1236"
 
 fn main() -> Result<()> {
     let mut words = std::env::args_os().skip(1);
-    let (Some(binary), Some(folder)) = (words.next(), words.next()) else {
-        return Err("usage: exercise BINARY FOLDER".into());
+    let (Some(binary), Some(folder), Some(rounds)) = (words.next(), words.next(), words.next())
+    else {
+        return Err("usage: exercise BINARY FOLDER ROUNDS".into());
     };
+    let rounds: usize = rounds.to_string_lossy().parse()?;
     let (binary, folder) = (Path::new(&binary), Path::new(&folder));
     std::fs::write(folder.join("orbweb.toml"), CONFIG)?;
     std::fs::write(folder.join("secret"), said(Command::new(binary).arg("secret"))?)?;
@@ -63,7 +67,7 @@ fn main() -> Result<()> {
         clients.push(Client::enter(node, &token(binary, folder, number)?, number)?);
     }
     let began = Instant::now();
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         for kind in ["room-", "chat:"] {
             for (number, client) in clients.iter_mut().enumerate() {
                 client.publish(&format!("{kind}{}", number / MEMBERS), round)?;
@@ -75,10 +79,10 @@ fn main() -> Result<()> {
         }
         clients.iter_mut().try_for_each(|client| client.hear(1))?;
     }
-    let publications = 3 * ROUNDS * USERS;
+    let publications = 3 * rounds * USERS;
     println!("{publications} publications in {:.1} s", began.elapsed().as_secs_f64());
     let began = Instant::now();
-    let messages = php::exercise([&first, &second])?;
+    let messages = php::exercise([&first, &second], rounds / ROUNDS_FOR_PHP)?;
     println!("{messages} messages of PHP in {:.1} s", began.elapsed().as_secs_f64());
     second.stop()?;
     first.stop()

@@ -5,8 +5,6 @@ use std::net::TcpStream;
 
 use super::{MEMBERS, Node, PATIENCE, Result, TEXT, USERS, Web};
 
-/// How often each browser gets a message in each way.
-const ROUNDS: usize = 500;
 /// Bytes before `ext` and the body.
 const HEAD_BYTES: usize = 28;
 // Events and commands, by their numbers in GatewayWorker's protocol.
@@ -19,8 +17,8 @@ const JOIN_GROUP: u8 = 20;
 const SEND_TO_GROUP: u8 = 22;
 const WORKER: u8 = 200;
 
-/// Returns how many messages came.
-pub(super) fn exercise(nodes: [&Node; 2]) -> Result<usize> {
+/// In each round, each browser gets one message in each way. Returns how many messages came.
+pub(super) fn exercise(nodes: [&Node; 2], rounds: usize) -> Result<usize> {
     let mut worker = Worker::enter(nodes[0])?;
     let mut browsers = Vec::new();
     for number in 0..USERS {
@@ -29,7 +27,7 @@ pub(super) fn exercise(nodes: [&Node; 2]) -> Result<usize> {
         worker.say(BIND_UID, client, &format!("u{number}"), "")?;
         worker.say(JOIN_GROUP, client, &format!("g{}", number / MEMBERS), "")?;
     }
-    for _ in 0..ROUNDS {
+    for _ in 0..rounds {
         for number in 0..USERS {
             worker.say(SEND_TO_UID, 0, &format!(r#"["u{number}"]"#), TEXT)?;
         }
@@ -46,7 +44,7 @@ pub(super) fn exercise(nodes: [&Node; 2]) -> Result<usize> {
         }
         hear(&mut browsers)?;
     }
-    Ok(3 * ROUNDS * USERS)
+    Ok(3 * rounds * USERS)
 }
 
 /// Waits until each has got a message.
