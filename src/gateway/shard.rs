@@ -182,6 +182,7 @@ impl<S: Socket> Shard<S> {
         self.rules = rules;
     }
 
+    #[cfg_attr(mutants, inline(never))] // `.ci/instructions` counts it
     fn handle_batch(&mut self, batch: &mut Vec<ShardMessage>, overflowed: bool) {
         if overflowed {
             self.overflowed();

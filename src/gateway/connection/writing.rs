@@ -35,6 +35,7 @@ impl WriteOutcome {
 
 impl<S: Socket> Connection<S> {
     /// Writes what waits, as much as one turn allows.
+    #[cfg_attr(mutants, inline(never))] // `.ci/instructions` counts it
     pub(in crate::gateway) fn write(&mut self, bytes_out: &Count) -> WriteOutcome {
         let mut total = 0;
         let end = loop {
