@@ -87,6 +87,8 @@ pub struct Backlog {
     answers: usize,
     /// Bytes of answers that no other backlog holds.
     own: usize,
+    /// Bytes of such an answer that are written already. They take memory until its last byte is.
+    own_written: u32,
     /// Whether a part of the first frame has been written.
     begun: bool,
     /// Bytes that the memory budget counts for it; see [`Unsent`](super::unsent::Unsent).
@@ -110,6 +112,7 @@ impl Backlog {
             room: 0,
             answers: 0,
             own: 0,
+            own_written: 0,
             begun: false,
             counted: 0,
         }
@@ -245,7 +248,7 @@ impl Backlog {
 
     /// Bytes of memory that would be free without this backlog. Frames that others hold, too, don't count.
     pub fn own_bytes(&self) -> usize {
-        self.own + self.rest.capacity() * size_of::<WaitingFrame>()
+        self.own + self.own_written as usize + self.rest.capacity() * size_of::<WaitingFrame>()
     }
 
     /// The frames that other backlogs may hold, too, without parts of answers.
@@ -276,7 +279,7 @@ impl Backlog {
     pub fn advance(&mut self, mut written: usize) {
         if written == self.bytes && self.rest.is_empty() {
             // Nearly every write ends here.
-            (self.first, self.begun) = (None, false);
+            (self.first, self.begun, self.own_written) = (None, false, 0);
             (self.bytes, self.room, self.answers, self.own) = (0, 0, 0, 0);
             return;
         }
@@ -286,7 +289,10 @@ impl Backlog {
             let part = first.bytes.len().min(written);
             if first.mark.is_answer() {
                 self.answers -= part;
-                self.own -= if first.mark == FrameMark::ANSWER { part } else { 0 };
+            }
+            if first.mark == FrameMark::ANSWER {
+                self.own -= part;
+                self.own_written += part as u32;
             }
             if part < first.bytes.len() {
                 first.bytes.advance(part);
@@ -294,6 +300,7 @@ impl Backlog {
                 return;
             }
             written -= part;
+            self.own_written = 0;
             self.first = self.rest.pop_front();
             self.begun = self.first.as_ref().is_some_and(|next| next.mark == FrameMark::END);
         }

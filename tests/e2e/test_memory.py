@@ -1,7 +1,6 @@
 """However much clients publish, nodes stay below their memory limit, and keep what they accepted."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable, Iterable
 
 from harness import Cluster, Node, Raw, cluster, eventually, hoards, token
@@ -9,7 +8,6 @@ from harness.backend import ALLOW, Backend
 from harness.bulk import Bulk
 from harness.full import NO_MEMORY, Filler, Gauge
 from harness.hoards import SLOW_S, Crowd, Witness, late_guest
-from harness.node import BINARY
 
 MEMORY_MAX = 128 << 20
 LIMITED = f"memory_max = {MEMORY_MAX}\n"
@@ -18,8 +16,6 @@ PROGRAM = 20 << 20
 # Publications after the first refusal. They mustn't take a node down either.
 MORE = 64
 READERS = 4
-# An optimised node can outgrow its limit with the last kind of input: see "A full node" in docs/guarantees.md.
-UNOPTIMISED = os.environ.get("ORBWEB_UNOPTIMISED", BINARY)
 
 
 async def read_back(nodes: Iterable[Node], channels: Iterable[str]) -> None:
@@ -101,7 +97,7 @@ async def test_no_kind_of_input_outgrows_the_limit() -> None:
     try:
         # All have one node: what one kind took must be free again for the next, whatever the size of its blocks.
         more = LIMITED + hoards.config(backend)
-        async with cluster(1, more=more, binary=UNOPTIMISED) as c, Bulk(c.nodes) as bulk:
+        async with cluster(1, more=more) as c, Bulk(c.nodes) as bulk:
             await hoards.fill(bulk)
             for name, kind in hoards.KINDS.items():
                 async with Gauge(c, Node.own_bytes) as gauge, Witness(c[0]), Crowd(c[0], kind):

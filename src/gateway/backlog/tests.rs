@@ -45,6 +45,18 @@ fn answers_have_room_of_their_own() {
 }
 
 #[test]
+fn an_answer_takes_all_its_memory_until_its_last_byte_is_written() {
+    let mut backlog = Backlog::default();
+    backlog.try_push_reply(frame(5_000)).expect("room");
+    backlog.try_push_reply(frame(100)).expect("room");
+    let before = backlog.own_bytes();
+    backlog.advance(4_999);
+    assert_eq!(backlog.own_bytes(), before);
+    backlog.advance(2);
+    assert_eq!(backlog.own_bytes(), before - 5_000);
+}
+
+#[test]
 fn a_begun_frame_is_finished_before_the_last_word() {
     let mut backlog = Backlog::default();
     backlog.try_push(frame(10), FrameMark::KEPT).expect("room");
