@@ -11,6 +11,7 @@ use crate::delivery::event::{Ask, Reply, ShardId};
 use crate::mailbox::ShardMessage;
 use crate::protocol::channel::ChannelOptions;
 use crate::protocol::codes::Disconnect;
+use crate::protocol::message::Publication;
 
 use super::connection::ConnectionKey;
 use super::deflate;
@@ -69,6 +70,8 @@ const READ_BUFFER_BYTES: usize = 256 * 1024 + 64;
 
 /// Longer replies count as unsent before they are written, because one batch can bring many.
 const LONG_REPLY_BYTES: usize = 64 * 1024;
+/// See [`takes_long`].
+const LONG_RECOVERY_BYTES: usize = 256 * 1024;
 
 /// The connections of a shard, and all that it does for them. Each part decides for itself; the shard calls one after the
 /// other.
@@ -112,6 +115,10 @@ impl<T: Transport> ShardSeed<T> {
                     cores_gone = taken == 0;
                     let overflowed = self.mailbox.take_overflowed();
                     shard.borrow_mut().handle_batch(&mut batch, overflowed);
+                    while !batch.is_empty() {
+                        tokio::task::yield_now().await;
+                        shard.borrow_mut().handle_batch(&mut batch, false);
+                    }
                 }
                 order = self.orders.recv() => match order {
                     Some(ShardOrder::Accept(accepted)) => shard.borrow_mut().accept(accepted),
@@ -149,6 +156,14 @@ impl<T: Transport> ShardSeed<T> {
     }
 }
 
+/// Whether a message brings a client so much that it has missed that writing it out takes a millisecond or more.
+fn takes_long(message: &ShardMessage) -> bool {
+    let ShardMessage::Reply { reply: Reply::Subscribed(missed), .. } = message else {
+        return false;
+    };
+    missed.publications.iter().map(Publication::bytes).sum::<usize>() > LONG_RECOVERY_BYTES
+}
+
 impl<S: Socket> Shard<S> {
     fn new<T>(seed: &ShardSeed<T>, me: WeakShard<S>) -> Self {
         let ShardSeed { id, here, rules, stats, load, .. } = seed;
@@ -182,13 +197,15 @@ impl<S: Socket> Shard<S> {
         self.rules = rules;
     }
 
+    /// Handles the messages up to the first one that takes long. Other tasks should have their turn before the rest.
     #[cfg_attr(mutants, inline(never))] // `.ci/instructions` counts it
     fn handle_batch(&mut self, batch: &mut Vec<ShardMessage>, overflowed: bool) {
         if overflowed {
             self.overflowed();
             batch.clear();
         }
-        for message in batch.drain(..) {
+        let end = batch.iter().position(takes_long).map_or(batch.len(), |at| at + 1);
+        for message in batch.drain(..end) {
             match message {
                 ShardMessage::Reply { number, reply } => self.handle_reply(number, reply),
                 ShardMessage::Deliver(delivery) => self.deliver(&delivery),

@@ -1,5 +1,5 @@
 //! Packs messages for a client into frames that its SDK accepts.
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::protocol::client::{Format, message_len};
 
@@ -16,17 +16,18 @@ pub(in crate::gateway) fn frames(
     if messages.len() <= FRAME_BYTES {
         return frame(messages);
     }
-    let mut frames = BytesMut::with_capacity(messages.len() + 64);
+    let mut frames = Vec::new();
     let mut rest = messages;
     while !rest.is_empty() {
         let (end, next) = match format {
             Format::Json => (end_of_lines(rest), end_of_lines(rest) + 1),
             Format::Protobuf => (end_of_lengths(rest), end_of_lengths(rest)),
         };
-        frames.extend_from_slice(&frame(&rest[..end]));
+        frames.push(frame(&rest[..end]));
         rest = rest.get(next..).unwrap_or_default();
     }
-    frames.freeze()
+    // No more room than they need: packed, they may be a thousand times shorter, and only their length is counted.
+    frames.concat().into()
 }
 
 /// The place of the line feed behind the messages that share the first frame, or the end.
@@ -70,6 +71,14 @@ mod tests {
         assert!(frames.starts_with(&expected));
         let third = ws::text([message(3), message(300_000)].join("\n").as_bytes());
         assert_eq!(frames[expected.len()..], [third, text(300_000)].concat());
+    }
+
+    #[test]
+    fn frames_that_are_shorter_than_their_messages_keep_no_spare_room() {
+        let messages = vec!["x".repeat(1_000); 2_000].join("\n");
+        let frames = frames(Format::Json, messages.as_bytes(), |_| Bytes::from_static(b"packed"));
+        let frames = frames.try_into_mut().expect("nobody else has them");
+        assert_eq!(frames.capacity(), frames.len());
     }
 
     #[test]
