@@ -38,7 +38,7 @@ impl Placement {
         // Members come sorted by name, so a node's number is the same on every machine.
         let members = &view.members()[..view.len().min(usize::from(NOBODY))];
         let entries = sorted_entries(members.iter().map(|m| (&m.id.name, m.weight)));
-        let rows = rows_of(&entries);
+        let order: Vec<u16> = entries.iter().map(|entry| entry.node).collect();
         let mut ring = HashRing::with_hasher(AsIs);
         ring.batch_add(entries);
         // Neighbouring slots mostly share an entry. It is looked up once for all slots that lie before it.
@@ -47,7 +47,9 @@ impl Placement {
             let place = place_of(Slot(slot), slots);
             if until.is_none_or(|until| until < place) {
                 let entry = ring.get(&RingPlace(place));
-                row = entry.map_or([NOBODY; PREFERENCE_LEN], |entry| rows[entry.index]);
+                row = entry.map_or([NOBODY; PREFERENCE_LEN], |entry| {
+                    row_from(entry.index as usize, &order, members.len())
+                });
                 // After the last entry comes the first, for the rest of the turn.
                 let end = entry.map(|entry| entry.place).filter(|&end| place <= end);
                 until = Some(end.unwrap_or(u64::MAX));
@@ -100,7 +102,7 @@ struct RingEntry {
     /// Number of the node.
     node: u16,
     /// Number of the entry in ring order.
-    index: usize,
+    index: u32,
 }
 
 impl Hash for RingEntry {
@@ -122,31 +124,25 @@ fn sorted_entries<'a>(nodes: impl Iterator<Item = (&'a NodeName, u16)>) -> Vec<R
             entries.push(RingEntry { place: xxh3_64_with_seed(&text, RING_SEED), node, index: 0 });
         }
     }
-    entries.sort_unstable_by_key(|entry| (entry.place, entry.node));
-    for (index, entry) in entries.iter_mut().enumerate() {
+    entries.sort_unstable_by_key(|entry| u128::from(entry.place) << 16 | u128::from(entry.node));
+    for (index, entry) in (0..).zip(&mut entries) {
         entry.index = index;
     }
     entries
 }
 
-/// For each entry, its node and the next different ones clockwise. This walks backwards: each row is the
-/// entry's node, and then the row after it without that node.
-fn rows_of(entries: &[RingEntry]) -> Vec<Row> {
-    let mut rows = vec![[NOBODY; PREFERENCE_LEN]; entries.len()];
-    let mut behind = [NOBODY; PREFERENCE_LEN];
-    // Two turns: in the first, entries near the end of the ring don't know yet which nodes are at its start.
-    for entry in entries.iter().rev().chain(entries.iter().rev()) {
-        behind = row_before(behind, entry.node);
-        rows[entry.index] = behind;
-    }
-    rows
-}
-
-fn row_before(behind: Row, node: u16) -> Row {
-    let mut row = [NOBODY; PREFERENCE_LEN];
-    let others = behind.into_iter().filter(|&other| other != node);
-    for (place, node) in row.iter_mut().zip(std::iter::once(node).chain(others)) {
-        *place = node;
+/// The node of an entry and the next different ones clockwise. `ring`: the nodes of all entries. There are `nodes`
+/// different ones.
+fn row_from(index: usize, ring: &[u16], nodes: usize) -> Row {
+    let (mut row, mut len) = ([NOBODY; PREFERENCE_LEN], 0);
+    for node in ring[index..].iter().chain(&ring[..index]) {
+        if !row.contains(node) {
+            row[len] = *node;
+            len += 1;
+            if len == nodes.min(PREFERENCE_LEN) {
+                break;
+            }
+        }
     }
     row
 }
