@@ -8,12 +8,11 @@ use smallvec::SmallVec;
 use super::event::{RequestId, ShardId};
 use super::survey::Greatest;
 use crate::ownership::audience::{interest_digest, tops_digest};
-use crate::ownership::user::{user_digest, with_users};
+use crate::ownership::user::with_users;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{ClientId, Position, Slot};
 use crate::protocol::message::ClientInfo;
 use crate::protocol::peer::{ChannelInterest, FoundChannel};
-use crate::protocol::user::UserState;
 use crate::small_map::SmallMap;
 
 /// Channels in an answer to the API.
@@ -60,8 +59,8 @@ pub struct Interest {
     pub untold_epoch: bool,
     /// The question that asks for missing publications, while it waits for its answer.
     pub catching_up: Option<u64>,
-    /// Of an inbox or a status channel: what local subscribers were told of its user.
-    pub user: UserState,
+    /// Of an inbox or a status channel: the fingerprint of what local subscribers were told of its user.
+    pub user: Option<u64>,
     /// The question that asks for `user`, while it waits for its answer.
     pub asking: Option<u64>,
     shards: SmallVec<[(ShardId, u32); 2]>,
@@ -244,7 +243,7 @@ impl Interests {
         }
         let positions = self.attached(slot).filter_map(|(c, i)| Some((c, i.position?)));
         let users = self.attached(slot);
-        let users = users.map(|(c, i)| (c, user_digest(&i.user)));
+        let users = users.map(|(c, i)| (c, i.user.unwrap_or(0)));
         Some(with_users(tops_digest(positions), users))
     }
 

@@ -1,6 +1,6 @@
 //! The numbered operations of this node's clients. The router keeps each until the owner has answered, and
 //! sends them again in order when the owner changes or is silent.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use super::event::RequestId;
 use crate::mutant::{Rule, without};
@@ -63,6 +63,26 @@ struct Queue {
     rewound: Option<(u64, Millis)>,
 }
 
+/// The queues of the slots that ever had an operation, by slot.
+#[derive(Debug, Default)]
+struct Queues(Vec<Option<Box<Queue>>>);
+
+impl Queues {
+    fn get(&self, slot: Slot) -> Option<&Queue> {
+        self.0.get(slot.index())?.as_deref()
+    }
+
+    fn get_mut(&mut self, slot: Slot) -> Option<&mut Queue> {
+        self.0.get_mut(slot.index())?.as_deref_mut()
+    }
+
+    /// The queue of a slot. It is made if there is none yet.
+    fn of(&mut self, slot: Slot) -> &mut Queue {
+        self.0.resize_with(self.0.len().max(slot.index() + 1), || None);
+        self.0[slot.index()].get_or_insert_default()
+    }
+}
+
 /// Which of a slot's operations are sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OperationsToSend {
@@ -76,7 +96,7 @@ pub enum OperationsToSend {
 /// See the module.
 #[derive(Debug)]
 pub struct Operations {
-    queues: BTreeMap<Slot, Queue>,
+    queues: Queues,
     /// Slots with operations that wait.
     waiting: BTreeSet<Slot>,
     len: usize,
@@ -86,7 +106,7 @@ pub struct Operations {
 
 impl Default for Operations {
     fn default() -> Self {
-        let (queues, waiting) = (BTreeMap::new(), BTreeSet::new());
+        let (queues, waiting) = (Queues::default(), BTreeSet::new());
         Self { queues, waiting, len: 0, bytes: 0, bytes_max: OPERATION_BYTES_MAX }
     }
 }
@@ -101,7 +121,7 @@ impl Operations {
         now: Millis,
     ) -> Option<u64> {
         let (slot, bytes) = (to.slot, body.len());
-        let queue = self.queues.entry(slot).or_default();
+        let queue = self.queues.of(slot);
         if self.len >= OPERATIONS_MAX
             || queue.pending.len() >= SLOT_OPERATIONS_MAX
             || self.bytes + bytes > self.bytes_max
@@ -111,6 +131,7 @@ impl Operations {
         (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
         if queue.pending.is_empty() {
             (queue.sent, queue.retry_ms, queue.owner) = (now, RETRY_MS, None);
+            queue.pending.reserve_exact(1);
         }
         self.waiting.insert(slot);
         queue.last += 1;
@@ -122,7 +143,7 @@ impl Operations {
     /// Removes an operation that was answered. Only an answer to the first one shows that nothing must be sent again: an
     /// owner may answer later ones for as long as clients send more.
     pub fn take(&mut self, slot: Slot, number: u64, now: Millis) -> Option<Pending> {
-        let queue = self.queues.get_mut(&slot)?;
+        let queue = self.queues.get_mut(slot)?;
         let at = queue.pending.iter().position(|pending| pending.number == number)?;
         let pending = queue.pending.remove(at)?;
         queue.answered = true;
@@ -130,6 +151,8 @@ impl Operations {
             (queue.sent, queue.retry_ms) = (now, RETRY_MS);
         }
         if queue.pending.is_empty() {
+            // Its room would be megabytes in all slots together, and nobody counts it.
+            queue.pending = VecDeque::new();
             self.waiting.remove(&slot);
         }
         (self.len, self.bytes) = (self.len - 1, self.bytes - pending.body.len());
@@ -145,7 +168,7 @@ impl Operations {
         owner: Incarnation,
         now: Millis,
     ) -> Vec<Operation> {
-        let Some(queue) = self.queues.get_mut(&slot) else { return vec![] };
+        let Some(queue) = self.queues.get_mut(slot) else { return vec![] };
         let changed = queue.owner.replace(owner).is_some_and(|before| before != owner);
         if changed && without(Rule::RetryKeepsNumber) {
             for pending in &mut queue.pending {
@@ -180,7 +203,7 @@ impl Operations {
     /// Whether to send again from `number` because `owner` says that it lacks it. True only once, until some
     /// time has passed or the owner lacks another number.
     pub fn rewind(&mut self, slot: Slot, number: u64, owner: Incarnation, now: Millis) -> bool {
-        let Some(queue) = self.queues.get_mut(&slot) else { return false };
+        let Some(queue) = self.queues.get_mut(slot) else { return false };
         let again =
             queue.rewound.is_some_and(|(from, at)| from == number && now.since(at) < REWIND_MS);
         if queue.owner != Some(owner) || again {
@@ -192,7 +215,7 @@ impl Operations {
 
     /// The node to which a slot's operations were sent last; `None` if none wait.
     pub fn owner(&self, slot: Slot) -> Option<Incarnation> {
-        self.queues.get(&slot).filter(|queue| !queue.pending.is_empty())?.owner
+        self.queues.get(slot).filter(|queue| !queue.pending.is_empty())?.owner
     }
 
     /// Slots with operations that wait.
@@ -205,7 +228,7 @@ impl Operations {
     pub fn silent(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
         let mut silent = Vec::new();
         for slot in &self.waiting {
-            let Some(queue) = self.queues.get_mut(slot) else { continue };
+            let Some(queue) = self.queues.get_mut(*slot) else { continue };
             if now.since(queue.sent) >= queue.retry_ms {
                 let all = queue.retry_ms < RETRY_MS || (queue.probed && queue.answered);
                 (queue.probed, queue.answered) = (!all, false);
@@ -222,7 +245,7 @@ impl Operations {
 
     /// Makes a slot's operations due again after `ms`.
     pub fn retry_in(&mut self, slot: Slot, ms: u64, now: Millis) {
-        if let Some(queue) = self.queues.get_mut(&slot) {
+        if let Some(queue) = self.queues.get_mut(slot) {
             (queue.sent, queue.retry_ms) = (now, ms);
         }
     }
@@ -232,7 +255,7 @@ impl Operations {
         let mut expired = Vec::new();
         let queues = &mut self.queues;
         self.waiting.retain(|slot| {
-            let Some(queue) = queues.get_mut(slot) else { return false };
+            let Some(queue) = queues.get_mut(*slot) else { return false };
             let before = expired.len();
             while queue.pending.front().is_some_and(|p| now.since(p.since) >= OPERATION_MS) {
                 expired.extend(queue.pending.pop_front());

@@ -6,6 +6,7 @@ use super::questions::{Purpose, Questions};
 use crate::delivery::event::{Reply, RequestId};
 use crate::delivery::interest::{Interest, Interests, Joining, Subscriber};
 use crate::delivery::operations::Destination;
+use crate::ownership::user::user_digest;
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{ClientId, Position, Slot};
@@ -89,7 +90,8 @@ impl Subscriptions {
         interest.position = subscribed.position;
         if interest.subscribers.is_empty() {
             // The client is the only subscriber, and the reply tells it all.
-            interest.user = subscribed.user.clone();
+            let user = &subscribed.user;
+            interest.user = (*user != UserState::None).then(|| user_digest(user));
             interest.untold_epoch = false;
         }
         interest.add(client, Subscriber { shard: request.shard, info });

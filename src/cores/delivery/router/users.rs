@@ -64,11 +64,10 @@ impl Subscriptions {
             return;
         }
         let Some(interest) = self.interests.get_mut(slot, channel) else { return };
-        let untold = interest.user == UserState::None;
-        if !untold && user_digest(&interest.user) == user_digest(&user) {
+        let digest = user_digest(&user);
+        if interest.user.replace(digest) == Some(digest) {
             return;
         }
-        interest.user = user.clone();
         let body = match user {
             UserState::Subscriptions(channels) => DeliveryBody::Subscriptions(channels),
             UserState::Revoking { channels, revoked } => {

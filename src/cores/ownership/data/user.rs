@@ -27,7 +27,6 @@ const FIELDS_PER_COPY: usize = 48;
 /// A field: its last change, and what is shown of it.
 #[derive(Clone, Debug)]
 struct FieldState {
-    field: Field,
     last: Stamped,
     /// Since when this node knows the last change.
     since: Millis,
@@ -88,7 +87,7 @@ impl Weight for UserRecord {
                 Shown::Earlier(stamped) => size_of::<Stamped>() + stamped.change.len(),
                 Shown::HasNothing | Shown::Last => 0,
             };
-            // A field's name counts twice: it is in the change and beside it.
+            // Twice: its name and its value are a block each, and blocks are larger than what they hold.
             2 * (kept.last.change.len() + ALLOCATION) + earlier
         };
         let fields = self.fields.capacity() * size_of::<FieldState>();
@@ -103,7 +102,7 @@ impl UserRecord {
     }
 
     fn find(&self, field: &Field) -> Result<usize, usize> {
-        self.fields.binary_search_by(|kept| kept.field.cmp(field))
+        self.fields.binary_search_by(|kept| kept.last.change.field().cmp(field))
     }
 
     fn kept(&self, field: &Field) -> Option<&FieldState> {
@@ -128,8 +127,7 @@ impl UserRecord {
                 kept.since = now;
             }
             Err(at) => {
-                let kept =
-                    FieldState { field, last: stamped, since: now, shown: Shown::HasNothing };
+                let kept = FieldState { last: stamped, since: now, shown: Shown::HasNothing };
                 if self.fields.is_empty() {
                     // Most records have one or two fields, but a vector would begin with room for four.
                     self.fields.reserve_exact(1);
@@ -154,7 +152,7 @@ impl UserRecord {
             true => Shown::Last,
             false => Shown::Earlier(Box::new(stamped.clone())),
         };
-        match &kept.field {
+        match &kept.last.change.field() {
             Field::Attribute(key) if is && is_reserved(key) => UserNews::Connections,
             _ if was == is => UserNews::None,
             Field::Subscription(_) => UserNews::Connections,
@@ -245,7 +243,7 @@ impl UserRecord {
     /// How many connections are noted, with those that have ended.
     pub fn connections_kept(&self) -> usize {
         let fields = self.fields.iter();
-        fields.filter(|kept| matches!(kept.field, Field::Connection(_))).count()
+        fields.filter(|kept| kept.last.change.is_of_connection()).count()
     }
 
     /// The part of the record that the user's connections are told.

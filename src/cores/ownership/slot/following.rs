@@ -83,6 +83,9 @@ impl Following {
             }
             _ => return,
         };
+        if self.pending.capacity() == 0 {
+            self.pending.reserve_exact(1);
+        }
         self.pending.push_back((self.index, place));
     }
 

@@ -95,7 +95,6 @@ impl Log {
         let last = self.last();
         let idle = std::mem::replace(&mut self.last_before, last) == last;
         if idle && self.waiting.is_empty() {
-            self.waiting = VecDeque::new();
             self.changes.shrink_to_fit();
         }
     }
@@ -158,12 +157,15 @@ impl Log {
         let change = Arc::new(change);
         self.changes.push_back(change.clone());
         let (results, asks) = (Results::new(), Vec::new());
+        if self.waiting.capacity() == 0 {
+            self.waiting.reserve_exact(1);
+        }
         self.waiting.push_back(WaitingChange { index, place, results, asks });
         change
     }
 
     /// Notes that changes up to `index` are committed, and returns what waited for that.
-    pub(crate) fn commit(&mut self, index: u64) -> Vec<WaitingChange> {
+    pub(crate) fn commit(&mut self, index: u64) -> VecDeque<WaitingChange> {
         // All changes that aren't committed are kept.
         let before = (self.committed + 1 - self.first) as usize;
         let end = (index.min(self.last()).max(self.committed) + 1 - self.first) as usize;
@@ -171,7 +173,11 @@ impl Log {
         self.uncommitted_bytes -= newly.map(|change| size_of(change)).sum::<usize>();
         self.committed = self.committed.max(index);
         let ready = self.waiting.iter().take_while(|waiting| waiting.index <= index).count();
-        let ready = self.waiting.drain(..ready).collect();
+        // Usually these are all. Their room goes with them: thousands of slots would each keep some.
+        let ready = match ready == self.waiting.len() {
+            true => std::mem::take(&mut self.waiting),
+            false => self.waiting.drain(..ready).collect(),
+        };
         self.shorten();
         ready
     }
