@@ -15,7 +15,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::delivery::core::Core;
 use crate::delivery::event::{Action, CoreStatus, Event, Sending, TICK_MS};
-use crate::mailbox::{Handed, ShardMessage, ShardSender};
+use crate::mailbox::{Handed, ShardMessage, ShardSender, SharedCore};
 use crate::memory::{Memory, MemoryPart};
 use crate::peers::{PeerEvent, Peers};
 use crate::protocol::backend::EventBatch;
@@ -24,6 +24,7 @@ use crate::protocol::message::Recover;
 use crate::protocol::peer::{PeerFrame, Query};
 use crate::protocol::time::Millis;
 use crate::protocol::value::ValueQuery;
+use crate::tasks::lock;
 use crate::traces::Tracer;
 
 /// Events taken from a queue at once; their actions are carried out before the next are taken.
@@ -33,6 +34,8 @@ const EVENTS_AT_ONCE: usize = 256;
 const SLICE_MS: u64 = 2;
 /// Ticks between two updates of the status.
 const STATUS_TICKS: u64 = 4;
+/// While all slots have their copies, these are counted less often: by one update for so many slots that have data.
+const SLOTS_PER_UPDATE: u64 = 1_024;
 
 /// How far the node has come in joining or leaving, as the cores say.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -89,7 +92,7 @@ impl Visitor {
 /// Everything that the engine is connected to.
 pub struct Engine {
     /// The cores.
-    pub core: Core,
+    pub core: SharedCore,
     /// Events from the shells and the node.
     pub mailbox: mpsc::Receiver<Event>,
     /// Work on the cores that isn't an event.
@@ -127,6 +130,8 @@ struct Waiting {
     linked: bool,
     /// The mailbox's senders are gone.
     ended: bool,
+    /// The cores have more to do without any event.
+    searching: bool,
     from_links: Vec<PeerEvent>,
     from_mailbox: Vec<Event>,
     /// Always empty between two turns. Its room serves the next one.
@@ -144,6 +149,7 @@ impl Waiting {
             requests: VecDeque::new(),
             linked,
             ended: false,
+            searching: false,
             from_links: Vec::new(),
             from_mailbox: Vec::new(),
             actions: Vec::new(),
@@ -190,7 +196,7 @@ impl Engine {
                 self.weigh();
             }
             if moved || ticked && ticks.is_multiple_of(STATUS_TICKS) {
-                self.status.store(Arc::new(self.core.status()));
+                self.update_status(if moved { 0 } else { ticks / STATUS_TICKS });
             }
             // Shards may be on this thread, and need time to take what they were handed.
             let over = |(first, last): (Millis, Millis)| {
@@ -207,7 +213,7 @@ impl Engine {
     fn poll_events(&mut self, waiting: &mut Waiting, context: &mut Context<'_>) -> Poll<()> {
         waiting.ticked |= waiting.tick.poll_tick(context).is_ready();
         while let Poll::Ready(Some(visit)) = self.visits.poll_recv(context) {
-            visit(&mut self.core, (self.clock)());
+            visit(&mut lock(&self.core), (self.clock)());
         }
         if waiting.linked && waiting.frames.is_empty() {
             let events = &mut waiting.from_links;
@@ -228,18 +234,18 @@ impl Engine {
                 waiting.requests.extend(waiting.from_mailbox.drain(..));
             }
         }
-        match waiting.is_empty() && !waiting.ended && !self.core.is_searching() {
+        match waiting.is_empty() && !waiting.ended && !waiting.searching {
             true => Poll::Pending,
             false => Poll::Ready(()),
         }
     }
 
     /// Lets the cores handle what waits: due work first, then each queue for a moment.
-    fn handle(&mut self, waiting: &mut Waiting) -> Handled {
+    fn handle(&self, waiting: &mut Waiting) -> Handled {
         let mut actions = std::mem::take(&mut waiting.actions);
-        let mut handled = Handled::default();
+        let (mut core, mut handled) = (lock(&self.core), Handled::default());
         if std::mem::take(&mut waiting.ticked) {
-            self.core.handle(Event::Tick, (self.clock)(), &mut actions);
+            core.handle(Event::Tick, (self.clock)(), &mut actions);
         }
         for queue in [&mut waiting.frames, &mut waiting.requests] {
             let mut began = None;
@@ -249,22 +255,30 @@ impl Engine {
                 handled.moved |= matches!(event, Event::Outlook(_));
                 // This process can be held up between two events, and the cores must notice it.
                 let now = (self.clock)();
-                let followed = self.tracer.handling(&event, &self.core);
-                self.core.handle(event, now, &mut actions);
+                let is_last = now.since(*began.get_or_insert(now)) >= SLICE_MS;
+                let followed = self.tracer.handling(&event, &core);
+                match (event, queue.front()) {
+                    (Event::Request(request), Some(Event::Request(_))) if !is_last => {
+                        core.handle_ahead(request, now, &mut actions);
+                    }
+                    (event, _) => core.handle(event, now, &mut actions),
+                }
                 followed.into_iter().for_each(|span| span.end(false));
                 handled.events += 1;
                 handled.times =
                     handled.times.map_or(Some((now, now)), |(first, _)| Some((first, now)));
-                if now.since(*began.get_or_insert(now)) >= SLICE_MS {
+                if is_last {
                     break;
                 }
             }
         }
-        if self.core.is_searching() {
+        if core.is_searching() {
             let now = (self.clock)();
-            self.core.handle(Event::GoOn, now, &mut actions);
+            core.handle(Event::GoOn, now, &mut actions);
             handled.times = handled.times.map_or(Some((now, now)), |(first, _)| Some((first, now)));
         }
+        waiting.searching = core.is_searching();
+        drop(core);
         for action in actions.drain(..) {
             self.act(action);
         }
@@ -299,12 +313,23 @@ impl Engine {
     }
 
     /// Tells the node how much memory the cores use, and the cores how much they may use.
-    fn weigh(&mut self) {
-        let usage = self.core.usage();
+    fn weigh(&self) {
+        let mut core = lock(&self.core);
+        let usage = core.usage();
         self.memory.set(MemoryPart::Held, usage.held);
         self.memory.set(MemoryPart::Waiting, usage.waiting);
         self.memory.set_room(usage.room);
-        self.core.set_room(self.memory.room_to_keep());
+        core.set_room(self.memory.room_to_keep());
+    }
+
+    /// `number` counts the updates that are due by time. It is 0 for one that must be complete.
+    fn update_status(&self, number: u64) {
+        let (core, before) = (lock(&self.core), self.status.load());
+        let (held, _) = core.ownership().sizes();
+        let rests = before.copies.is_whole() && before.slots_claiming == 0;
+        let is_due = !rests || number.is_multiple_of(1 + held as u64 / SLOTS_PER_UPDATE);
+        let status = if is_due { core.status() } else { core.status_with(before.copies) };
+        self.status.store(Arc::new(status));
     }
 
     fn act(&self, action: Action) {

@@ -1,6 +1,6 @@
 //! The queues between shells and cores. They are bounded, and only `CoreSender::push` waits for room.
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use thiserror::Error;
 use tokio::sync::mpsc;
@@ -9,6 +9,7 @@ use crate::ownership::parked::PARKED_MAX;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::Incarnation;
 
+use crate::delivery::core::Core;
 use crate::delivery::event::{Event, Reply};
 use crate::delivery::operations::OPERATIONS_MAX;
 
@@ -21,6 +22,9 @@ pub const CORE_MAILBOX_LEN: usize = OPERATIONS_MAX;
 /// Messages that may wait for one shard: there is room for what one event can bring. When a claim ends, all
 /// requests that have waited for it go on, and each brings a reply and a delivery.
 pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
+
+/// The cores. Only the engine changes them, and only it waits for the lock. Others may read while it is free.
+pub type SharedCore = Arc<Mutex<Core>>;
 
 /// The mailbox is full or its reader is gone: nothing was handed over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

@@ -14,13 +14,15 @@ use std::task::{Context, Poll, ready};
 use smallvec::SmallVec;
 use thiserror::Error;
 use tokio::sync::oneshot;
+use tokio::task::coop;
 
 use crate::delivery::event::{Ask, Event, Reply, Request, RequestId, ShardId};
-use crate::mailbox::{CoreSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver};
+use crate::mailbox::{CoreSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver, SharedCore};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Slot;
 use crate::protocol::peer::{Body, Query};
+use crate::protocol::time::Millis;
 use crate::protocol::value::{
     StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueAnswer, ValueKey, ValueLimit,
     ValueOperation, ValueQuery, ValueReply, ValueRequest, ValueState, ValueStep,
@@ -90,11 +92,27 @@ pub struct Store(Arc<StoreRequests>);
 #[derive(Debug)]
 struct StoreRequests {
     cores: CoreSender,
+    own: Option<OwnValues>,
     shard: ShardId,
     slots: u16,
     /// Requests to the cores name a channel. For values it doesn't matter which.
     no_channel: Channel,
     waiting: Mutex<AwaitedReplies>,
+}
+
+/// The values that this node owns. Most reads of them need no request.
+#[derive(Debug)]
+pub struct OwnValues {
+    /// The cores that hold them.
+    pub cores: SharedCore,
+    /// The clock of the cores.
+    pub clock: fn() -> Millis,
+}
+
+impl OwnValues {
+    fn read(&self, key: &ValueKey) -> Option<ValueState> {
+        self.cores.try_lock().ok()?.value(key, (self.clock)())
+    }
 }
 
 #[derive(Debug, Default)]
@@ -106,9 +124,9 @@ struct AwaitedReplies {
 impl Store {
     /// The store of a cluster with so many `slots`. It asks in the name of `shard`, whose mailbox goes to
     /// [`Store::read_replies`].
-    pub fn new(cores: CoreSender, shard: ShardId, slots: u16) -> Self {
+    pub fn new(cores: CoreSender, own: Option<OwnValues>, shard: ShardId, slots: u16) -> Self {
         let (no_channel, waiting) = (Channel::of_anonymous(), Mutex::default());
-        Self(Arc::new(StoreRequests { cores, shard, slots, no_channel, waiting }))
+        Self(Arc::new(StoreRequests { cores, own, shard, slots, no_channel, waiting }))
     }
 
     /// The slot of a key. A transaction has keys of one slot.
@@ -118,6 +136,9 @@ impl Store {
 
     /// Reads a key. The result has all changes that were answered before, at any node.
     pub fn read(&self, key: ValueKey) -> StoreResult<ValueState> {
+        if let Some(state) = self.0.own.as_ref().and_then(|own| own.read(&key)) {
+            return StoreResult(Stage::Known(Some(Ok(state))));
+        }
         self.ask(ValueQuery::Read(key), |reply| match reply {
             Reply::Value(ValueAnswer::State(state)) => Some(state),
             _ => None,
@@ -159,7 +180,7 @@ impl Store {
     }
 
     fn ask<T>(&self, query: ValueQuery, read: fn(Reply) -> Option<T>) -> StoreResult<T> {
-        StoreResult { reply: self.send(Ask::Read(Query::Values(query))), read }
+        StoreResult::of(self.send(Ask::Read(Query::Values(query))), read)
     }
 
     fn change<T>(&self, request: ValueRequest, read: fn(Reply) -> Option<T>) -> StoreResult<T> {
@@ -168,7 +189,7 @@ impl Store {
             let operation = ValueOperation { request: Arc::new(request), moved: false };
             self.send(Ask::Operation(Body::Values(operation)))
         });
-        StoreResult { reply, read }
+        StoreResult::of(reply, read)
     }
 
     /// The cores answer each request within some seconds, so there is no timer here.
@@ -192,20 +213,45 @@ impl Store {
 /// The result of a request that is on its way. Dropping it doesn't take the request back.
 #[derive(Debug)]
 #[must_use = "the request is made anyway, and its error would be lost"]
-pub struct StoreResult<T> {
-    reply: Result<oneshot::Receiver<Reply>, StoreError>,
-    read: fn(Reply) -> Option<T>,
+pub struct StoreResult<T>(Stage<T>);
+
+#[derive(Debug)]
+enum Stage<T> {
+    /// `None` once it is taken.
+    Known(Option<Result<T, StoreError>>),
+    Asked(oneshot::Receiver<Reply>, fn(Reply) -> Option<T>),
 }
+
+impl<T> StoreResult<T> {
+    fn of(
+        sent: Result<oneshot::Receiver<Reply>, StoreError>,
+        read: fn(Reply) -> Option<T>,
+    ) -> Self {
+        Self(match sent {
+            Ok(reply) => Stage::Asked(reply, read),
+            Err(error) => Stage::Known(Some(Err(error))),
+        })
+    }
+}
+
+/// It never pins its result.
+impl<T> Unpin for StoreResult<T> {}
 
 impl<T> Future for StoreResult<T> {
     type Output = Result<T, StoreError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let reply = self.reply.as_mut().map_err(|error| *error)?;
-        Poll::Ready(match ready!(Pin::new(reply).poll(context)) {
-            Ok(Reply::Failed(code)) => Err(code.into()),
-            Ok(reply) => (self.read)(reply).ok_or(StoreError::Unknown),
-            Err(_) => Err(StoreError::Unknown),
+        Poll::Ready(match &mut self.0 {
+            Stage::Known(result) => {
+                // A task that never has to wait still lets the others of its thread have their turns.
+                ready!(coop::poll_proceed(context)).made_progress();
+                result.take().unwrap_or(Err(StoreError::Unknown))
+            }
+            Stage::Asked(reply, read) => match ready!(Pin::new(reply).poll(context)) {
+                Ok(Reply::Failed(code)) => Err(code.into()),
+                Ok(reply) => read(reply).ok_or(StoreError::Unknown),
+                Err(_) => Err(StoreError::Unknown),
+            },
         })
     }
 }

@@ -39,7 +39,7 @@ use crate::gateway::{ClientAddress, Gateway, GatewayConfig, PostedCommands, Rout
 use crate::gatewayworker::GatewayWorker;
 use crate::hooks::news::{self, BATCHES_MAX, Reports};
 use crate::hooks::{HookStats, Hooks};
-use crate::mailbox::{CoreSender, ShardReceiver};
+use crate::mailbox::{CoreSender, ShardReceiver, SharedCore};
 use crate::membership::Membership;
 use crate::memory::Memory;
 use crate::outbox_table;
@@ -51,7 +51,7 @@ use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::time::Millis;
 use crate::pusher::{self, Apps};
-use crate::store::Store;
+use crate::store::{OwnValues, Store};
 use crate::traces::Tracer;
 use crate::upkeep::chronicle::{self, Chronicle};
 use crate::upkeep::data::Data;
@@ -130,7 +130,9 @@ pub(super) async fn start<L: Listener>(
     let (mut shards, of_clients) = ShardMailboxes::of_clients(config.client.threads());
     let (api_shard, answers) = shards.add();
     let (store_shard, replies) = shards.add();
-    let store = Store::new(core.clone(), store_shard, config.slots);
+    let cores = new_cores(&ground);
+    let own = OwnValues { cores: cores.clone(), clock: clocks.cores };
+    let store = Store::new(core.clone(), Some(own), store_shard, config.slots);
     tasks.part("replies of the store", store.clone().read_replies(replies));
     let sharing = shards.add();
     let site =
@@ -148,7 +150,8 @@ pub(super) async fn start<L: Listener>(
     let (peers, membership) = joined.unzip();
 
     let links = (peers.clone(), peer_events);
-    let (progress, events) = run_cores(&ground, (mailbox, visits), links, shards, &mut tasks);
+    let (progress, events) =
+        run_cores(&ground, cores, (mailbox, visits), links, shards, &mut tasks);
 
     let inspections = Arc::new(Inspections::default());
     let certificate = listener.certificate();
@@ -250,21 +253,26 @@ fn client_url(config: &Config, bound: SocketAddr, mesh: Option<&MeshSockets>) ->
     })
 }
 
+fn new_cores(Ground { config, id, .. }: &Ground) -> SharedCore {
+    let mut core = Core::new(id.incarnation, settings(config), rand::random());
+    if config.data_dir.is_some() && config.data_sync.is_zero() {
+        core.disk().wait();
+    }
+    core.set_shards(config.client.threads());
+    core.want_events(config.wanted_events());
+    SharedCore::new(core.into())
+}
+
 /// Runs the cores. Returns how far they come, and the events that the operator's backend wants.
 fn run_cores(
     ground: &Ground,
+    core: SharedCore,
     (mailbox, visits): (mpsc::Receiver<Event>, Visits),
     (peers, peer_events): (Option<Peers>, mpsc::Receiver<PeerEvent>),
     shards: ShardMailboxes,
     tasks: &mut Started,
 ) -> (watch::Receiver<Progress>, mpsc::Receiver<EventBatch>) {
     let config = &ground.config;
-    let mut core = Core::new(ground.id.incarnation, settings(config), rand::random());
-    if config.data_dir.is_some() && config.data_sync.is_zero() {
-        core.disk().wait();
-    }
-    core.set_shards(config.client.threads());
-    core.want_events(config.wanted_events());
     let (progress, progress_in) = watch::channel(Progress::default());
     let (backend, events) = mpsc::channel(BATCHES_MAX);
     let engine = Engine {

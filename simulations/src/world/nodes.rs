@@ -5,13 +5,14 @@ use anyhow::Context as _;
 use rand::Rng;
 
 use orbweb::delivery::core::Core;
-use orbweb::delivery::event::{Action, Event, Sending};
+use orbweb::delivery::event::{Action, Ask, Event, Reply, Request, RequestId, Sending};
 use orbweb::membership::stall::StallGuard;
 use orbweb::ownership::replay::OnDisk;
 use orbweb::ownership::serving::{Degraded, Serving, ServingGate};
 use orbweb::protocol::ids::{Incarnation, NodeId};
-use orbweb::protocol::peer::{Lane, Outcome, PeerFrame};
+use orbweb::protocol::peer::{Lane, Outcome, PeerFrame, Query};
 use orbweb::protocol::time::Millis;
+use orbweb::protocol::value::{ValueAnswer, ValueQuery};
 
 use super::backend::wanted;
 use super::faults::LONGEST_PAUSE_MS;
@@ -199,7 +200,15 @@ impl World {
         self.answerer = answerer(&event);
         let before = target.core.ownership().counts();
         let mut actions = Vec::new();
+        let at_once = reply_at_once(&target.core, &event, Millis(self.now));
         target.core.handle(event, Millis(self.now), &mut actions);
+        if let Some((id, expected)) = at_once {
+            let is_it = |it: &Action| matches!(it, Action::Reply { to, reply } if (*to, reply) == (id, &expected));
+            anyhow::ensure!(
+                actions.iter().any(is_it),
+                "{node:?} shows {expected:?} without a request, but not with one"
+            );
+        }
         let after = target.core.ownership().counts();
         let claimed = (after.begun > before.begun).then_some(target.told).flatten();
         if self.checks {
@@ -388,4 +397,12 @@ fn answerer(event: &Event) -> Option<Incarnation> {
     let answers =
         |frame: &PeerFrame| matches!(frame, PeerFrame::Result { .. } | PeerFrame::Answer { .. });
     frames.iter().any(answers).then_some(*from)
+}
+
+/// The reply that a shell would take from the cores in place of this event. All promises hold for it if the event has the
+/// same one.
+fn reply_at_once(core: &Core, event: &Event, now: Millis) -> Option<(RequestId, Reply)> {
+    let Event::Request(Request { id, ask, .. }) = event else { return None };
+    let Ask::Read(Query::Values(ValueQuery::Read(key))) = ask else { return None };
+    Some((*id, Reply::Value(ValueAnswer::State(core.value(key, now)?))))
 }

@@ -2,10 +2,11 @@
 //! actions out. It handles frames from this node to itself at once.
 use std::collections::VecDeque;
 
-use super::event::{Action, CoreStatus, Event};
+use super::event::{Action, CoreStatus, Event, Request};
 use super::router::{Context, Router};
 use super::survey::{SURVEYED_AT_ONCE, Survey, Tally};
 use crate::ownership::attendance::Sessions;
+use crate::ownership::copies::CopyReport;
 use crate::ownership::disk::Disk;
 use crate::ownership::headroom::Usage;
 use crate::ownership::out::Out;
@@ -16,6 +17,10 @@ use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::time::Millis;
+use crate::protocol::value::{ValueKey, ValueState};
+
+/// Frames for which room is kept between two events.
+const FRAMES_ROOM: usize = 256;
 
 /// See the module.
 #[derive(Debug)]
@@ -28,6 +33,9 @@ pub struct Core {
     drained: bool,
     /// Counts publications while somebody looks.
     tally: Option<Box<Tally>>,
+    /// Both are empty between two events. Their room serves the next one.
+    out: Out,
+    own_frames: VecDeque<PeerFrame>,
 }
 
 /// Settings that are the same on all nodes of a cluster.
@@ -53,12 +61,14 @@ impl Core {
             leaving: false,
             drained: false,
             tally: None,
+            out: Out::default(),
+            own_frames: VecDeque::new(),
         }
     }
 
     /// Handles one event and appends what is to be done to `actions`, in order.
     pub fn handle(&mut self, event: Event, now: Millis, actions: &mut Vec<Action>) {
-        let (slots, mut out) = (self.slots, Out::default());
+        let (slots, mut out) = (self.slots, std::mem::take(&mut self.out));
         let ticked = matches!(event, Event::Tick);
         match event {
             Event::Request(request) => {
@@ -100,13 +110,37 @@ impl Core {
                 self.router.tick(&mut context(slots, &self.ownership, now, &mut out, actions));
             }
         }
-        self.flush(out, now, actions);
+        loop {
+            self.flush(&mut out, now, actions);
+            self.ownership.send_gathered(now, &mut out);
+            if out.sends.is_empty() {
+                break;
+            }
+        }
+        out.sends.shrink_to(FRAMES_ROOM);
+        self.own_frames.shrink_to(FRAMES_ROOM);
+        self.out = out;
         if self.ownership.needs_disk() {
             actions.push(Action::Store);
         }
         if ticked {
             self.check_drained(now, actions);
         }
+    }
+
+    /// Handles a request that another event follows at once. What is gathered for other nodes, such as changes for
+    /// followers, leaves with that event: so one frame serves many requests.
+    pub fn handle_ahead(&mut self, request: Request, now: Millis, actions: &mut Vec<Action>) {
+        let mut out = std::mem::take(&mut self.out);
+        let mut context = context(self.slots, &self.ownership, now, &mut out, actions);
+        self.router.handle_request(request, &mut context);
+        self.flush(&mut out, now, actions);
+        self.out = out;
+    }
+
+    /// The answer that a request to read this key would get, if that takes neither another node nor any waiting.
+    pub fn value(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
+        self.ownership.value(key.slot(self.slots), key, now)
     }
 
     fn handle_frame(
@@ -148,9 +182,7 @@ impl Core {
     }
 
     /// Turns frames for other nodes into actions, and handles those for this node in their turn.
-    fn flush(&mut self, first: Out, now: Millis, actions: &mut Vec<Action>) {
-        let mut local: VecDeque<PeerFrame> = VecDeque::new();
-        let mut out = first;
+    fn flush(&mut self, out: &mut Out, now: Millis, actions: &mut Vec<Action>) {
         loop {
             if std::mem::take(&mut out.caught_up) {
                 actions.push(Action::CaughtUp);
@@ -160,22 +192,17 @@ impl Core {
                 let len = sending.to.len();
                 sending.to.retain(|node| *node != self.me);
                 let to_me = sending.to.len() < len;
-                if sending.to.is_empty() {
-                    local.extend(to_me.then_some(sending.frame));
-                    continue;
-                }
-                local.extend(to_me.then(|| sending.frame.clone()));
-                actions.push(Action::Send(sending));
-            }
-            match local.pop_front() {
-                Some(frame) => self.handle_frame(self.me, frame, now, &mut out, actions),
-                None => {
-                    self.ownership.send_gathered(now, &mut out);
-                    if out.sends.is_empty() {
-                        return;
+                if !sending.to.is_empty() {
+                    if to_me {
+                        self.own_frames.push_back(sending.frame.clone());
                     }
+                    actions.push(Action::Send(sending));
+                } else if to_me {
+                    self.own_frames.push_back(sending.frame);
                 }
             }
+            let Some(frame) = self.own_frames.pop_front() else { return };
+            self.handle_frame(self.me, frame, now, out, actions);
         }
     }
 
@@ -200,20 +227,24 @@ impl Core {
 
     /// The cores' report on themselves.
     pub fn status(&self) -> CoreStatus {
+        self.status_with(self.ownership.copy_report())
+    }
+
+    /// The same with an earlier report on the copies. A new one takes a look at each slot that has data.
+    pub fn status_with(&self, copies: CopyReport) -> CoreStatus {
         let roles = self.ownership.roles();
-        let (streams, parked) = self.ownership.sizes();
-        let copies = self.ownership.copy_report();
+        let ((_, parked), usage) = (self.ownership.sizes(), self.ownership.usage());
         CoreStatus {
             view_hash: self.ownership.outlook().view.hash(),
             slots_owned: roles.owned,
             owned: roles.ranges,
             slots_claiming: roles.claiming,
-            streams,
+            streams: usage.streams,
             pending: (self.router.operations.len() + self.router.questions.len()) as u64,
             parked,
             channels: self.router.interests().channels(),
             copies,
-            held: self.ownership.usage().parts,
+            held: usage.parts,
             counts: self.ownership.counts(),
         }
     }

@@ -272,11 +272,9 @@ impl Ownership {
         self.slots.count(|slot| outlook.placement.home(slot) == Some(*me))
     }
 
-    /// How many streams are held, and how many requests are parked.
-    pub fn sizes(&self) -> (u64, u64) {
-        let held = self.node.held.iter().filter_map(|slot| self.slots.holding(*slot));
-        let streams = held.map(|holding| holding.streams_len() as u64);
-        (streams.sum(), self.node.parked.len() as u64)
+    /// How many slots have data here, and how many requests are parked.
+    pub fn sizes(&self) -> (usize, u64) {
+        (self.node.held.len(), self.node.parked.len() as u64)
     }
 
     /// The counters of this node's slots since the start.

@@ -15,6 +15,7 @@ mod removal;
 mod status;
 mod subscriptions;
 mod unsynced;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

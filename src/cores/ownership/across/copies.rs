@@ -1,7 +1,6 @@
 //! Tells how many nodes hold the slots, for the status and for checkers. It changes nothing.
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::host::SlotHost;
-use crate::ownership::slot::log::Log;
 use crate::ownership::slot::state::SlotState;
 use crate::protocol::ids::Slot;
 
@@ -37,16 +36,16 @@ impl Ownership {
         let SlotHost { outlook, held, .. } = &self.node;
         let wanted = outlook.copies_wanted();
         let held = held.iter().filter_map(|slot| self.slots.get(*slot));
-        let astray = held.filter(|slot| slot.holds() && slot.is_astray(&self.node));
         let mut copies = CopyReport {
             required: outlook.required() as u32,
             wanted: wanted as u32,
             set: self.copies_set.into(),
-            astray: astray.count() as u32,
             ..CopyReport::default()
         };
         let reachable = outlook.view.len().min(wanted);
-        for log in self.slots.logs().map(|(_, log)| log) {
+        for slot in held {
+            copies.astray += u32::from(slot.is_astray(&self.node) && slot.holds());
+            let Some(log) = slot.log() else { continue };
             let whole = log.committed_copies();
             copies.under_replicated += u32::from(whole < wanted);
             copies.unrepaired += u32::from(whole < reachable);
@@ -66,6 +65,6 @@ impl Ownership {
 
     /// The most changes of one slot that wait to be committed.
     pub fn most_uncommitted(&self) -> usize {
-        self.slots.logs().map(|(_, log)| log).map(Log::uncommitted).max().unwrap_or(0)
+        self.slots.logs(&self.node).map(|(_, log)| log.uncommitted()).max().unwrap_or(0)
     }
 }

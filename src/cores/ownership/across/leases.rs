@@ -24,14 +24,21 @@ pub(crate) struct Leases {
     handled: Option<Millis>,
 }
 
+impl Leases {
+    /// Whether this process has handled nothing for so long that its leases don't count.
+    pub(super) fn was_held_up(&self, now: Millis) -> bool {
+        self.handled.is_some_and(|last| now.since(last) >= STALL_MS)
+    }
+}
+
 impl Ownership {
     /// Notes that something is handled now, and finds out whether this process was held up before.
     pub(crate) fn note_time(&mut self, now: Millis) {
-        let last = self.leases.handled.replace(now);
-        if last.is_some_and(|last| now.since(last) >= STALL_MS) {
+        if self.leases.was_held_up(now) {
             self.node.held_up = Some(now);
             self.slots.all_owned().for_each(|slot| slot.notes.lease.doubt(now));
         }
+        self.leases.handled = Some(now);
     }
 
     /// Sends the questions that are due.

@@ -148,7 +148,7 @@ impl Slots {
                 !holders.any(|holder| holder == node)
                     || log.followers.get(&node).is_some_and(|follower| follower.is_whole())
             };
-            if self.logs().all(covers) {
+            if self.logs(cx.node).all(covers) {
                 cx.out.send(node, Lane::Control, PeerFrame::Covered);
             }
         }

@@ -1,12 +1,14 @@
 //! Requests of gateways. The owner of a slot serves them. Other nodes name the owner, or keep a request while they claim
 //! the slot.
 use crate::ownership::owner::Ownership;
+use crate::ownership::slot::host::SlotHost;
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::parked::OwnerRequest;
 use crate::ownership::slot::state::Role;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Lane, PeerFrame};
 use crate::protocol::time::Millis;
+use crate::protocol::value::{ValueKey, ValueState};
 
 /// Where a request can be served.
 enum Gate {
@@ -34,6 +36,15 @@ impl Ownership {
         }
         let request = self.node.parked.receive(from, frame, now);
         self.take_request(slot, request, now, out);
+    }
+
+    /// The answer to a request of this node to read a key of the slot, if this node would give it at once.
+    pub fn value(&self, slot: Slot, key: &ValueKey, now: Millis) -> Option<ValueState> {
+        let SlotHost { me, outlook, parked, .. } = &self.node;
+        let is_asked = outlook.placement.home(slot) == Some(*me) && !outlook.has_older_nodes;
+        let waits = parked.waits(slot) || self.leases.was_held_up(now);
+        let serves = is_asked && !waits && matches!(self.gate(slot, now), Gate::Serve);
+        self.slots.get(slot).filter(|_| serves)?.current_value(key, &self.node, now)
     }
 
     /// Serves the requests that have waited for a slot, in order, or sends them on.

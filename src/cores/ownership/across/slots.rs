@@ -16,8 +16,10 @@ use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
 use crate::protocol::time::Millis;
 
-/// How often all data is counted. Changes in between are added at once.
+/// How often the memory in use is counted. Changes of data in between are added at once.
 const COUNT_MS: u64 = 500;
+/// While half of the memory is free, the data is counted less often: by one pause for so many slots that have some.
+const SLOTS_PER_PAUSE: usize = 2_048;
 /// Most slots with data in which one tick looks for what has expired.
 const EXPIRED_PER_TICK: usize = 160;
 /// So many ticks together look at all of them, unless there are too many.
@@ -42,6 +44,8 @@ pub(crate) struct Slots {
     counted: RefCell<Option<Roles>>,
     /// The slot at which the next look for expired data begins.
     expire_from: Slot,
+    /// How often the data wasn't counted since it was last.
+    pauses: usize,
     /// When users were last looked at of whom not everything could be noted.
     pub(super) looked_at_unsure: Millis,
 }
@@ -51,7 +55,7 @@ impl Slots {
     pub(crate) fn new(slots: u16) -> Self {
         let states = (0..slots).map(|slot| SlotState::new(Slot(slot))).collect();
         let (expire_from, looked_at_unsure) = (Slot(0), Millis(0));
-        Self { states, counted: RefCell::default(), expire_from, looked_at_unsure }
+        Self { states, counted: RefCell::default(), expire_from, pauses: 0, looked_at_unsure }
     }
 
     /// A slot, if this cluster has it.
@@ -88,8 +92,8 @@ impl Slots {
     }
 
     /// The logs of all slots, in order.
-    pub(crate) fn logs(&self) -> impl Iterator<Item = (Slot, &Log)> {
-        self.states.iter().filter_map(|slot| Some((slot.id, slot.log()?)))
+    pub(crate) fn logs(&self, node: &SlotHost) -> impl Iterator<Item = (Slot, &Log)> {
+        node.held.iter().filter_map(|slot| Some((*slot, self.get(*slot)?.log()?)))
     }
 
     /// The highest epoch that was promised for a slot.
@@ -226,35 +230,55 @@ impl Slots {
 
     /// Forgets dead gateways that were missed. A late frame can bring a dead gateway back into an audience.
     pub(crate) fn sweep_audiences(&mut self, cx: &mut SlotContext<'_>) {
-        let SlotHost { me, departures, outlook, .. } = cx.node;
-        let audiences = self.states.iter().filter_map(SlotState::audience);
+        let SlotHost { me, departures, outlook, agenda, .. } = cx.node;
+        let audiences = agenda.heard.iter().filter_map(|slot| self.get(*slot)?.audience());
         let gateways = audiences.flat_map(Audience::all_gateways).filter(|it| it != me);
         for gateway in departures.sweep(gateways, outlook, cx.now) {
             self.forget_gateway(gateway, cx);
         }
     }
 
-    /// Counts all data from time to time, and finds out whether there is room for more.
-    pub(crate) fn weigh(&self, now: Millis, node: &mut SlotHost) {
+    /// Counts the memory in use from time to time, and finds out whether there is room for more.
+    pub(crate) fn weigh(&mut self, now: Millis, node: &mut SlotHost) {
         let usage = &mut node.memory.usage;
         if now.since(usage.counted) >= COUNT_MS {
             usage.counted = now;
-            let audiences = self.states.iter().filter_map(SlotState::audience);
-            let presence = audiences.map(|audience| audience.bytes() as u64).sum();
-            let mut parts = HeldBytes { presence, ..HeldBytes::default() };
-            let held = node.held.iter().filter_map(|slot| self.holding(*slot)).map(|holding| {
-                let [streams, users] = holding.largest_parts();
-                parts.streams += streams as u64;
-                parts.users += users as u64;
-                parts.values += holding.values.bytes() as u64;
-                holding.bytes() as u64
+            let mut presence = 0;
+            node.agenda.heard.retain(|slot| {
+                let audience = self.get(*slot).and_then(SlotState::audience);
+                presence += audience.map_or(0, Audience::bytes) as u64;
+                audience.is_some()
             });
-            usage.held = held.sum::<u64>() + parts.presence;
-            usage.parts = parts;
-            let logs = self.logs().map(|(_, log)| log.bytes() as u64);
-            usage.waiting = logs.sum::<u64>() + node.parked.bytes() as u64;
+            usage.held = usage.held.saturating_sub(usage.parts.presence) + presence;
+            usage.parts.presence = presence;
+            let logs = node.agenda.unheld.iter().filter_map(|slot| self.get(*slot)?.log());
+            usage.waiting = (logs.map(Log::bytes).sum::<usize>() + node.parked.bytes()) as u64;
+            let is_roomy = usage.held + usage.waiting < usage.max / 2;
+            if is_roomy && self.pauses < node.held.len() / SLOTS_PER_PAUSE {
+                self.pauses += 1;
+            } else {
+                self.pauses = 0;
+                self.weigh_data(node);
+            }
         }
-        usage.judge(&node.outlook);
+        node.memory.usage.judge(&node.outlook);
+    }
+
+    fn weigh_data(&self, node: &mut SlotHost) {
+        let usage = &mut node.memory.usage;
+        let mut parts = HeldBytes { presence: usage.parts.presence, ..HeldBytes::default() };
+        usage.streams = 0;
+        let held = node.held.iter().filter_map(|slot| self.holding(*slot)).map(|holding| {
+            usage.streams += holding.streams_len() as u64;
+            let [streams, users] = holding.largest_parts();
+            parts.streams += streams as u64;
+            parts.users += users as u64;
+            parts.values += holding.values.bytes() as u64;
+            holding.bytes() as u64
+        });
+        let held: u64 = held.sum();
+        usage.held = held + parts.presence;
+        usage.parts = parts;
     }
 }
 

@@ -146,10 +146,21 @@ impl ValueTable {
 
     /// A key as it is now, committed or not.
     pub fn state(&self, key: &ValueKey, now: Millis) -> ValueState {
+        self.look_up(key, now).0
+    }
+
+    /// The same, if its last change is known to be committed.
+    pub fn committed_state(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
+        let (state, last) = self.look_up(key, now);
+        last.is_none_or(|last| last.committed).then_some(state)
+    }
+
+    fn look_up(&self, key: &ValueKey, now: Millis) -> (ValueState, Option<&LastChange>) {
         let live = self.live.get(key);
         let value = live.and_then(|last| last.value(key, now));
-        let stamp = live.or_else(|| self.gone.get(key)).map(|last| last.stamp);
-        ValueState { version: ValueVersion { stamp, is_there: value.is_some() }, value }
+        let last = live.or_else(|| self.gone.get(key));
+        let version = ValueVersion { stamp: last.map(|it| it.stamp), is_there: value.is_some() };
+        (ValueState { version, value }, last)
     }
 
     /// Whether the last change of a key is known to be committed, if there is one.

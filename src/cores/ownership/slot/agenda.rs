@@ -25,6 +25,8 @@ pub(crate) struct Agenda {
     pub(crate) unconfirmed: BTreeSet<Slot>,
     /// Slots for which others were asked to do so, and may have to be asked again.
     pub(crate) confirming: BTreeSet<Slot>,
+    /// Slots with an audience.
+    pub(crate) heard: BTreeSet<Slot>,
     /// Slots that may have events to tell.
     pub(crate) untold_events: BTreeSet<Slot>,
     /// Users who have lost their last connection, in the order of their turns. Each is in it once, however often the

@@ -57,6 +57,8 @@ pub struct Usage {
     pub held: u64,
     /// The largest parts of that, counted from time to time.
     pub parts: HeldBytes,
+    /// How many streams there were then.
+    pub streams: u64,
     /// The logs of this node's slots, with committed changes that followers still lack, and the requests that wait.
     pub waiting: u64,
     /// The most that both together may take.
@@ -82,7 +84,15 @@ pub struct HeldBytes {
 impl Default for Usage {
     fn default() -> Self {
         let (held, waiting, room, counted) = (0, 0, Headroom::Enough, Millis(0));
-        Self { held, parts: HeldBytes::default(), waiting, max: u64::MAX, room, counted }
+        Self {
+            held,
+            parts: HeldBytes::default(),
+            streams: 0,
+            waiting,
+            max: u64::MAX,
+            room,
+            counted,
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //! promised the slot to nobody else. So an owner that was paused or cut off asks first, and hears that its
 //! time is over. Operations need no lease, because other nodes hold them before they are answered. Only after
 //! a pause the owner asks before it takes operations, too: the next owner may have them already.
-use super::host::SlotContext;
+use super::host::{SlotContext, SlotHost};
 use super::log::Log;
 use super::owned::Owned;
 use crate::mutant::{Rule, without};
@@ -65,29 +65,29 @@ impl Owned {
         is_current
     }
 
-    /// Whether the content of the slot may be shown as current. First, all that was taken over with the slot
-    /// must be committed. Then another node must have confirmed a moment ago that this node still owns the slot. If
-    /// none has, this node asks, and the parked requests wait for the answer.
+    /// Whether the content of the slot may be shown as current. If only a confirmation is missing, this node asks for
+    /// one, and the parked requests wait for the answer.
     pub(crate) fn is_current(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
-        // An earlier owner may have acknowledged what was taken over with the slot. It must be committed here
-        // before anything of the slot is shown.
-        if !self.log.as_deref().is_none_or(Log::is_settled) && !without(Rule::SettleFirst) {
-            return false;
-        }
-        let members = cx.node.outlook.view.members();
-        let alone = members.iter().all(|member| member.id.incarnation == cx.node.me);
-        if alone || without(Rule::ReadLease) {
-            return true;
-        }
-        let lease = &mut self.lease;
-        if lease.confirmed.is_some_and(|at| cx.now.since(at) < LEASE_MS) {
-            return true;
-        }
-        if !lease.was_asked_lately(cx.now) {
-            lease.asked = Some(cx.now);
+        let is_current = self.is_known_current(cx.node, cx.now);
+        if !is_current && self.is_settled() && !self.lease.was_asked_lately(cx.now) {
+            self.lease.asked = Some(cx.now);
             cx.node.agenda.confirming.insert(slot);
             cx.node.agenda.unconfirmed.insert(slot);
         }
-        false
+        is_current
+    }
+
+    /// The same without asking. All that was taken over with the slot must be committed, and another node must have
+    /// confirmed a moment ago that this node still owns the slot.
+    pub(super) fn is_known_current(&self, node: &SlotHost, now: Millis) -> bool {
+        let alone = node.outlook.view.members().iter().all(|it| it.id.incarnation == node.me);
+        let confirmed = self.lease.confirmed.is_some_and(|at| now.since(at) < LEASE_MS);
+        self.is_settled() && (alone || confirmed || without(Rule::ReadLease))
+    }
+
+    /// An earlier owner may have acknowledged what was taken over with the slot. It must be committed here before
+    /// anything of the slot is shown.
+    fn is_settled(&self) -> bool {
+        self.log.as_deref().is_none_or(Log::is_settled) || without(Rule::SettleFirst)
     }
 }

@@ -96,8 +96,11 @@ impl Owned {
     }
 
     /// The audience. It is made if there is none yet.
-    pub(crate) fn audience_mut(&mut self) -> &mut Audience {
-        self.audience.get_or_insert_default()
+    pub(crate) fn audience_mut(&mut self, slot: Slot, node: &mut SlotHost) -> &mut Audience {
+        self.audience.get_or_insert_with(|| {
+            node.agenda.heard.insert(slot);
+            Box::default()
+        })
     }
 
     /// Finds a publication that waits to be committed, with the gateways and requests that wait for it.

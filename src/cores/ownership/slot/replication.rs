@@ -53,6 +53,7 @@ impl OwnedSlot<'_> {
             cx.node.agenda.unfollowed.insert(self.id);
         }
         if log.uncommitted() == 0 && log.is_held() {
+            log.shorten();
             cx.node.agenda.unheld.remove(&self.id);
         }
     }

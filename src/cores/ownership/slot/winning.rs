@@ -31,7 +31,7 @@ impl OwnedSlot<'_> {
             }
         }
         if audience != Audience::default() {
-            self.notes.audience = Some(Box::new(audience));
+            *self.notes.audience_mut(self.id, cx.node) = audience;
         }
         self.attendant().attend_all(cx);
     }
@@ -45,7 +45,7 @@ impl OwnedSlot<'_> {
     ) {
         self.holding_mut().into_iter().for_each(|holding| holding.commit_seen(&channels));
         self.bring_up_to_date(gateway, &channels, cx);
-        let audience = self.notes.audience_mut();
+        let audience = self.notes.audience_mut(self.id, cx.node);
         channels.into_iter().for_each(|it| adopt(audience, gateway, it));
         self.attendant().attend_all(cx);
     }

@@ -55,6 +55,10 @@ impl OwnedSlot<'_> {
 
     /// Begins the log. `founded`: nothing was ever held of the slot.
     pub(crate) fn open_log(&mut self, founded: bool, now: Millis, node: &mut SlotHost) {
+        debug_assert!(
+            self.holding().is_some(),
+            "logs are looked for among the slots that are held"
+        );
         let unsynced = &mut node.journal.unsynced;
         self.notes.log = Some(Box::new(Log::new(founded, unsynced.is_on())));
         unsynced.add(self.id);

@@ -117,7 +117,7 @@ impl OwnedSlot<'_> {
         let subscribed = matches!(answer, Answer::Subscribed(_));
         cx.out.send(from, lane_of(&answer), PeerFrame::Answer { number, answer });
         if subscribed {
-            let audience = self.notes.audience_mut();
+            let audience = self.notes.audience_mut(self.id, cx.node);
             let came = audience.subscribe(from, channel, options.join_leave, shown);
             self.attendant().announce(came, true, cx);
             self.attendant().attend(channel, cx);

@@ -51,7 +51,7 @@ impl OwnedSlot<'_> {
     ) {
         let positions: Vec<ChannelInterest> =
             channels.iter().map(|c| ChannelInterest { present: vec![], ..c.clone() }).collect();
-        let audience = self.notes.audience_mut();
+        let audience = self.notes.audience_mut(self.id, cx.node);
         let mut followed = attended(audience, gateway, cx.node);
         let (came, left) = audience.replace(gateway, channels, span);
         followed.extend(attended(audience, gateway, cx.node));

@@ -5,13 +5,17 @@ use std::sync::Arc;
 use super::OwnedValues;
 use crate::mutant::{Rule, without};
 use crate::ownership::data::holding::Holding;
-use crate::ownership::slot::host::SlotContext;
+use crate::ownership::data::rare::HasNothing as _;
+use crate::ownership::data::values::ValueTable;
+use crate::ownership::slot::host::{SlotContext, SlotHost};
 use crate::ownership::slot::log::{ChangePlace, DEFERRED_MAX};
 use crate::ownership::slot::out::Out;
+use crate::ownership::slot::state::SlotState;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{Answer, Lane, Outcome, PeerFrame, ValuesCopy};
-use crate::protocol::value::{ValueAnswer, ValueQuery};
+use crate::protocol::time::Millis;
+use crate::protocol::value::{ValueAnswer, ValueKey, ValueQuery, ValueState};
 
 /// An answer for a gateway.
 #[derive(Clone, Debug)]
@@ -53,6 +57,21 @@ impl WaitingValues {
         self.answers.into_iter().for_each(|answer| answer.send(out));
         let reply = self.change.replies.first().and_then(|first| first.reply.clone());
         reply.map_or(Outcome::Failed(ErrorCode::Internal), Outcome::Values)
+    }
+}
+
+impl SlotState {
+    /// A key of an owned slot, if its owner may show it now.
+    pub(crate) fn current_value(
+        &self,
+        key: &ValueKey,
+        node: &SlotHost,
+        now: Millis,
+    ) -> Option<ValueState> {
+        let owned = self.owner()?;
+        let table = self.holding().map_or(ValueTable::NOTHING, |holding| &holding.values);
+        let state = table.committed_state(key, now)?;
+        (owned.is_known_current(node, now) && !owned.may_lack_data(now)).then_some(state)
     }
 }
 

@@ -1,0 +1,59 @@
+//! Values: reads without a request, and requests that are handled together.
+use super::*;
+use crate::protocol::value::{
+    KeySpace, Lifespan, ValueEdit, ValueOperation, ValueQuery, ValueRequest, ValueStep,
+};
+
+/// Different keys that the owner of alice's slot owns.
+fn keys(mesh: &Mesh) -> impl Iterator<Item = ValueKey> {
+    let ([owner, ..], cores) = (mesh.roles(), &mesh.cores);
+    let all = (0_u32..).map(|n| ValueKey::new(KeySpace::Database(0), &n.to_le_bytes()));
+    all.flatten().filter(move |key| cores[&owner].ownership().owns(key.slot(SLOTS)))
+}
+
+fn set(key: ValueKey) -> Ask {
+    let step = ValueStep::new(key, ValueEdit::Set("v".into(), Lifespan::Endless));
+    let request = Arc::new(ValueRequest::Run(step.into()));
+    Ask::Operation(Body::Values(ValueOperation { request, moved: false }))
+}
+
+#[test]
+fn a_value_is_read_at_once_only_by_a_confirmed_owner_and_only_when_it_is_committed() {
+    let mut mesh = Mesh::new();
+    let ([owner, follower, _], key) = (mesh.roles(), keys(&mesh).next().expect("a key"));
+    let is_shown = |mesh: &Mesh, node, later: u64| {
+        mesh.cores[&node].value(&key, Millis(mesh.now + later)).is_some()
+    };
+    mesh.ask(owner, set(key.clone()));
+    assert!(!is_shown(&mesh, owner, 0), "nobody has confirmed it");
+    mesh.ask(owner, Ask::Read(Query::Values(ValueQuery::Read(key.clone()))));
+    assert!(is_shown(&mesh, owner, 0) && !is_shown(&mesh, follower, 0));
+    assert!(!is_shown(&mesh, owner, 300), "it was held up");
+    mesh.lost = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    mesh.begin(owner, alice(), set(key.clone()));
+    assert!(!is_shown(&mesh, owner, 0), "no follower holds the change");
+}
+
+#[test]
+fn changes_that_are_handled_together_reach_each_follower_in_one_frame() {
+    let mut mesh = Mesh::new();
+    let ([owner, ..], keys) = (mesh.roles(), keys(&mesh).take(50).collect::<Vec<_>>());
+    let (core, now) = (mesh.cores.get_mut(&owner).expect("a node"), Millis(mesh.now));
+    let mut actions = Vec::new();
+    for (number, key) in (0..).zip(keys) {
+        let id = RequestId { shard: ShardId(0), number };
+        let request = Request { id, channel: alice(), options: OPTIONS, ask: set(key) };
+        match number {
+            ..49 => core.handle_ahead(request, now, &mut actions),
+            _ => core.handle(Event::Request(request), now, &mut actions),
+        }
+    }
+    let changes = actions.iter().filter_map(|action| match action {
+        Action::Send(Sending { frame: PeerFrame::Replicate { tails }, .. }) => {
+            Some(tails.iter().map(|tail| tail.changes.len()).sum::<usize>())
+        }
+        _ => None,
+    });
+    let changes: Vec<usize> = changes.collect();
+    assert!(changes.len() <= 2 && changes.iter().sum::<usize>() == 50, "{changes:?}");
+}
