@@ -1,6 +1,7 @@
 //! The place of a node in its cluster: how it joins the others, and what it does to serve beside them, or alone.
 use std::net::SocketAddrV4;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::sync::{mpsc, watch};
@@ -26,6 +27,13 @@ use crate::upkeep::even_out::EvenOut;
 use crate::upkeep::join::turn_up;
 use crate::upkeep::outlook_feed::{OutlookTask, log_serving};
 use crate::upkeep::recovery::learn_age;
+
+/// A silent link is lost after so many rounds of gossip: about when gossip takes a silent node for dead. So where gossip
+/// is set to be rare, as in large clusters, signs of life are rare, too.
+const IDLE_ROUNDS: u32 = 10;
+/// Bounds of that time.
+const IDLE_MIN: Duration = Duration::from_secs(1);
+const IDLE_MAX: Duration = Duration::from_secs(8);
 
 /// Maximum number of batches of frames that wait for the engine. If it is reached, a link waits,
 /// which slows the peer that sends.
@@ -65,6 +73,7 @@ pub(super) fn join(
         advertise: mesh.advertise,
         url: Some(client_url.clone()),
         credentials: credentials(config)?,
+        idle_timeout: (IDLE_ROUNDS * config.gossip_interval).clamp(IDLE_MIN, IDLE_MAX),
     };
     let bound = mesh.socket.local_addr()?;
     let (peers, GossipQueues { outgoing, incoming }) =

@@ -30,9 +30,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const LIVED: Duration = Duration::from_secs(1);
 /// Dials to targets that begin at one time. If a large cluster starts at once, each node has a handshake with each other
 /// one. With all of them in progress, most would take longer than a silent connection lives.
-const BEGINNING_MAX: usize = 16;
-/// A dial without an answer lets another one begin after this time. Many addresses may belong to dead nodes.
-const BEGINNING: Duration = Duration::from_millis(200);
+const BEGINNING_MAX: usize = 8;
+/// A dial without an answer lets another one begin after this part of the idle timeout. Many addresses may belong to dead
+/// nodes.
+const TURNS: u32 = 5;
 /// Addresses remembered for gossip; the one that may be dialled again soonest is forgotten first.
 const WANTED_MAX: usize = 256;
 /// Dials for gossip at one time.
@@ -106,24 +107,6 @@ impl Dials {
         lock(&self.state).targets.values().filter_map(|kept| kept.unreached.clone()).collect()
     }
 
-    /// Dials when it is this one's turn, if that is still `wanted` then.
-    pub(super) async fn in_turn(
-        &self,
-        wanted: impl FnOnce() -> bool,
-        dial: impl Future<Output = Result<Arc<Link>, NoLink>>,
-    ) -> Option<Result<Arc<Link>, NoLink>> {
-        let turn = self.beginning.acquire().await;
-        if !wanted() {
-            return None;
-        }
-        let mut dial = std::pin::pin!(dial);
-        if let Ok(outcome) = timeout(BEGINNING, &mut dial).await {
-            return Some(outcome);
-        }
-        drop(turn);
-        Some(dial.await)
-    }
-
     pub(super) fn set_unreached(&self, target: &Target, unreached: Option<Unreached>) {
         if let Some(kept) = lock(&self.state).targets.get_mut(target) {
             kept.unreached = unreached;
@@ -132,6 +115,24 @@ impl Dials {
 }
 
 impl Mesh {
+    /// Dials when it is this one's turn, if that is still `wanted` then.
+    pub(super) async fn in_turn(
+        &self,
+        wanted: impl FnOnce() -> bool,
+        dial: impl Future<Output = Result<Arc<Link>, NoLink>>,
+    ) -> Option<Result<Arc<Link>, NoLink>> {
+        let turn = self.dials.beginning.acquire().await;
+        if !wanted() {
+            return None;
+        }
+        let mut dial = std::pin::pin!(dial);
+        if let Ok(outcome) = timeout(self.config.idle_timeout / TURNS, &mut dial).await {
+            return Some(outcome);
+        }
+        drop(turn);
+        Some(dial.await)
+    }
+
     /// Keeps links with these and stops dialling all others.
     pub(super) fn set_targets(self: &Arc<Self>, targets: Vec<Target>) {
         let mut state = lock(&self.dials.state);

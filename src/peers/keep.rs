@@ -18,9 +18,6 @@ use crate::protocol::ids::{Incarnation, NodeId};
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Longest pause between such dials. Each is twice as long as the one before.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(30);
-/// Of two nodes, the one with the lesser id dials, and the other only after this time without a link. So they don't
-/// make two links at once, of which one is closed again.
-const TURN: Duration = Duration::from_secs(1);
 
 /// Keeps a link with a target until this is dropped.
 pub(super) async fn keep(mesh: Arc<Mesh>, target: Target) {
@@ -31,7 +28,7 @@ pub(super) async fn keep(mesh: Arc<Mesh>, target: Target) {
         match keeper.find() {
             Some(link) => keeper.hold(&link).await,
             None if keeper.is_first() => keeper.dial().await,
-            None => sleep_until(keeper.alone + TURN).await,
+            None => sleep_until(keeper.alone + keeper.mesh.config.idle_timeout).await,
         }
     }
 }
@@ -56,10 +53,12 @@ impl LinkKeeper {
         by_id.or_else(|| self.mesh.link_at(self.target.address))
     }
 
-    /// Whether it is this node's turn to dial.
+    /// Whether it is this node's turn to dial. Of two nodes, the one with the lesser id dials, and the other only after an
+    /// idle timeout without a link. So they don't make two links at once, of which one is closed again.
     fn is_first(&self) -> bool {
         let dials = |other: &NodeId| self.mesh.config.node < *other;
-        self.target.id.as_ref().is_none_or(dials) || self.alone.elapsed() >= TURN
+        self.target.id.as_ref().is_none_or(dials)
+            || self.alone.elapsed() >= self.mesh.config.idle_timeout
     }
 
     /// Waits for the end of a link, or until it is time to ask who else answers at the address.
@@ -91,8 +90,8 @@ impl LinkKeeper {
         // The other end may have dialled meanwhile.
         let wanted = || self.find().is_none();
         let outcome = match self.asks {
-            0 => mesh.dials.in_turn(wanted, dial(&mesh, address)).await,
-            _ => mesh.dials.in_turn(wanted, dial_afresh(&mesh, address)).await,
+            0 => mesh.in_turn(wanted, dial(&mesh, address)).await,
+            _ => mesh.in_turn(wanted, dial_afresh(&mesh, address)).await,
         };
         let Some(outcome) = outcome else { return };
         let met = mesh.note_met(address, &outcome);

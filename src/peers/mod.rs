@@ -89,6 +89,8 @@ pub struct PeersConfig {
     pub url: Option<String>,
     /// The secrets and certificates with which it proves itself.
     pub credentials: NodeCredentials,
+    /// A link without a sign of life for this long is lost. If the other end has a shorter time, that one counts.
+    pub idle_timeout: Duration,
 }
 
 /// Why no links can be made.

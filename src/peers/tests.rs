@@ -57,6 +57,7 @@ impl Setup {
             advertise: socket.local_addr().expect("a bound socket"),
             url: Some(format!("ws://{name}")),
             credentials: NodeCredentials::new(secret.clone()),
+            idle_timeout: Duration::from_secs(1),
         };
         Self { config, socket, event_queue: 1024 }
     }

@@ -20,10 +20,8 @@ use super::socket::MeshSocket;
 use super::tls::{Tls, first_eight};
 use super::{PeersConfig, PeersError};
 
-/// A link without a sign of life for this long is lost.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// Pause between signs of life when there is nothing to send: four fit into the idle timeout.
-const KEEP_ALIVE: Duration = Duration::from_millis(250);
+/// How many signs of life fit into the idle timeout, when there is nothing else to send.
+const SIGNS_OF_LIFE: u32 = 4;
 /// Longest delay of an acknowledgement. A lost packet with nothing behind it is sent again this much later.
 /// With the default of 25 ms, this delay is the whole tail at 1 % loss. A shorter delay than this one costs
 /// packets and wake-ups on a link that carries a few hundred messages a second.
@@ -81,7 +79,7 @@ pub(super) fn endpoint(
     runtime: Arc<dyn Runtime>,
 ) -> Result<(Endpoint, Dialler, Tls), PeersError> {
     let tls = Tls::new(&config.credentials, &config.node)?;
-    let transport = Arc::new(transport());
+    let transport = Arc::new(transport(config.idle_timeout));
     let crypto = QuicServerConfig::try_from(tls.server.clone())?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
     server
@@ -131,14 +129,14 @@ fn endpoint_settings(secret: &Secret, names: &[&[u8]]) -> EndpointConfig {
     settings
 }
 
-fn transport() -> TransportConfig {
+fn transport(idle_timeout: Duration) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY)).ack_eliciting_threshold(2u32.into());
-    let idle = VarInt::from_u32(IDLE_TIMEOUT.as_millis() as u32);
+    let idle = VarInt::from_u32(idle_timeout.as_millis() as u32);
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(Some(idle.into()))
-        .keep_alive_interval(Some(KEEP_ALIVE))
+        .keep_alive_interval(Some(idle_timeout / SIGNS_OF_LIFE))
         .initial_rtt(Duration::from_millis(20))
         .max_concurrent_uni_streams(STREAMS_MAX.into())
         .max_concurrent_bidi_streams(0u32.into())

@@ -67,6 +67,7 @@ fn start() -> Node {
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,
         advertise: socket.local_addr().expect("a bound socket"),
         url: None,
+        idle_timeout: std::time::Duration::from_secs(1),
         credentials: credentials(&config).expect("readable files"),
     };
     let (socket, runtime) = udp(socket, |_| ()).expect("a socket");

@@ -56,6 +56,7 @@ fn start(name: &str, secret: &Secret, files: Option<&OperatorPem>) -> Node {
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,
         advertise: address,
         url: None,
+        idle_timeout: std::time::Duration::from_secs(1),
         credentials: NodeCredentials {
             operator: files.cloned(),
             keyring: Keyring::new(clock),
