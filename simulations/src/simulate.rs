@@ -86,7 +86,9 @@ fn told(result: anyhow::Result<()>) -> ExitCode {
 /// Prints what clusters of these sizes cost.
 fn scale(arguments: &Arguments) -> anyhow::Result<()> {
     for nodes in &arguments.scale {
-        println!("{}", growth::grow(*nodes, arguments.seed.unwrap_or(arguments.from))?);
+        let seed = arguments.seed.unwrap_or(arguments.from);
+        println!("{}", crate::rosters::measure(*nodes, seed)?);
+        println!("{}", growth::grow(*nodes, seed)?);
     }
     Ok(())
 }

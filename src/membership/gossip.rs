@@ -67,6 +67,8 @@ pub(super) struct GossipTask {
     /// Findings that the roster hasn't got yet.
     findings: Vec<Finding>,
     probe: Probe,
+    /// When an input of the roster or its snapshot has changed last.
+    changed: Millis,
 }
 
 /// Why a run of chitchat ended.
@@ -97,6 +99,7 @@ impl GossipTask {
             live: Live::default(),
             findings: Vec::new(),
             probe: Probe::new(wiring.config.detector.gossip_interval),
+            changed: Millis(0),
             roster,
             wiring,
         }
@@ -180,6 +183,7 @@ impl GossipTask {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let stop = self.wiring.stop.clone();
         loop {
+            let mut is_tick = false;
             // A source whose other end is gone is skipped. All arms are cancel-safe.
             tokio::select! {
                 () = stop.cancelled() => return GossipEnd::Stopped,
@@ -198,10 +202,18 @@ impl GossipTask {
                 Ok(()) = self.state.changed() => {}
                 Ok(()) = self.wiring.room.changed() => {}
                 Ok(()) = self.wiring.gateways.changed() => {}
-                _ = tick.tick() => {}
+                _ = tick.tick() => is_tick = true,
             }
-            self.publish(true);
-            self.say(handle, &mut said).await;
+            let now = self.now();
+            if !is_tick {
+                self.changed = now;
+            }
+            // A death can't wait. That a lifeline was made can.
+            let is_urgent = self.findings.iter().any(|finding| !finding.link_answers);
+            if !self.roster.rests(now, self.changed) || is_urgent {
+                self.publish(true);
+                self.say(handle, &mut said).await;
+            }
             self.say_room(handle, &mut room).await;
             self.say_values(handle, &mut values).await;
             self.say_gateways(handle, &mut gateways).await;
@@ -233,7 +245,7 @@ impl GossipTask {
                 healthy,
             },
         );
-        self.snapshots.send_if_modified(|last| {
+        let is_new = self.snapshots.send_if_modified(|last| {
             if **last == snapshot {
                 return false;
             }
@@ -241,6 +253,9 @@ impl GossipTask {
             *last = Arc::new(snapshot);
             true
         });
+        if is_new {
+            self.changed = now;
+        }
     }
 
     /// Gossips this node's facts if they have changed.

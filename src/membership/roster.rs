@@ -32,6 +32,16 @@ pub const LOST_MAX: usize = 64;
 pub const LISTED_MAX: usize = 100;
 /// How long they are tried again.
 pub const LOST_FOR_MS: u64 = 3_600_000;
+/// For this long after its inputs have changed, the roster wants to make a snapshot at each tick. All its short waits are
+/// over by then.
+const ALERT_MS: u64 = 2_500;
+/// Later it makes one only so often: each is work for all members, and only long waits can end.
+const REST_MS: u64 = 500;
+/// With more members than this, even news waits for the next snapshot, so that one serves for much of it. Otherwise the
+/// nodes of a large cluster that starts would be too busy with snapshots to answer each other.
+const PACED_FROM: usize = 20;
+/// How long it waits for each further member, but half a round of gossip at most.
+const PACE_MS_EACH: u64 = 10;
 
 /// The inputs that the gossip task has at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +74,8 @@ pub struct Roster {
     /// Only if `partition` is `majority`.
     quorum: Option<Quorum>,
     lost: BTreeMap<SocketAddr, Millis>,
+    /// When the last snapshot was made.
+    observed: Millis,
 }
 
 impl Roster {
@@ -87,6 +99,7 @@ impl Roster {
             tracker: ViewTracker::new(config.id.incarnation),
             quorum: (config.partition == Partition::Majority).then(Quorum::default),
             lost: BTreeMap::new(),
+            observed: Millis(0),
         }
     }
 
@@ -95,8 +108,19 @@ impl Roster {
         &self.me
     }
 
-    /// Makes the snapshot of this moment. Must be called at least every [`super::stall::TICK_MS`].
+    /// Whether the next snapshot isn't due yet. `changed`: when an input or the snapshot has changed last.
+    pub fn rests(&mut self, now: Millis, changed: Millis) -> bool {
+        self.stall.observe(now);
+        let quiet_ms = now.since(changed.max(self.stall.until()));
+        let further = self.liveness.live().count().saturating_sub(PACED_FROM) as u64;
+        let pace_ms = (further * PACE_MS_EACH).min(self.round_ms / 2);
+        now.since(self.observed) < if quiet_ms >= ALERT_MS { REST_MS.max(pace_ms) } else { pace_ms }
+    }
+
+    /// Makes the snapshot of this moment. This or [`Roster::rests`] must be called at least every
+    /// [`super::stall::TICK_MS`].
     pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
+        self.observed = now;
         let stalled = self.stall.observe(now);
         inputs.findings.iter().for_each(|finding| self.verdicts.hear(now, stalled, finding));
         self.verdicts.observe(now, inputs.linked);

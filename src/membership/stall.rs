@@ -40,6 +40,11 @@ impl StallGuard {
         now < self.stalled_until && !without(Rule::SelfDoubt)
     }
 
+    /// When the last doubt ends, or has ended.
+    pub fn until(&self) -> Millis {
+        self.stalled_until
+    }
+
     /// Notes that this process heard nothing for the last `deaf_ms`.
     pub fn doubt(&mut self, now: Millis, deaf_ms: u64) {
         let doubt = deaf_ms.min(DOUBT_MS_MAX) + ROUNDS * self.gossip_interval_ms;

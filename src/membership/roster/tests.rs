@@ -221,3 +221,34 @@ fn lost_addresses_are_bounded() {
     desk.sightings.clear();
     assert_eq!(desk.runs_for(300).targets.len(), LOST_MAX);
 }
+
+#[test]
+fn snapshots_are_made_at_each_tick_after_news_and_after_a_stall_and_else_rarely() {
+    let mut desk = desk();
+    let made_in_a_second = |desk: &mut Desk, changed: Millis| {
+        let mut made = 0;
+        for _ in 0..1_000 / TICK_MS {
+            desk.now = desk.now + TICK_MS;
+            if !desk.roster.rests(desk.now, changed) {
+                desk.after(0);
+                made += 1;
+            }
+        }
+        made
+    };
+    desk.runs_for(ALERT_MS);
+    assert_eq!(made_in_a_second(&mut desk, Millis(0)), 1_000 / REST_MS);
+    let news = desk.now;
+    assert_eq!(made_in_a_second(&mut desk, news), 1_000 / TICK_MS);
+    desk.now = desk.now + 10_000;
+    assert_eq!(made_in_a_second(&mut desk, Millis(0)), 1_000 / TICK_MS);
+}
+
+#[test]
+fn among_many_members_news_waits_for_half_a_round() {
+    let mut desk = desk();
+    desk.sightings = (2..100).map(|number| sighting(&format!("n{number}"), number)).collect();
+    desk.after(0);
+    let news = desk.now;
+    assert!(desk.roster.rests(news + 49, news) && !desk.roster.rests(news + 50, news));
+}
