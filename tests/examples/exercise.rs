@@ -1,11 +1,14 @@
 //! The work for which the shipped binary is optimised: users of two nodes connect, and publish to each other
-//! and to rooms, with and without history, and PHP to browsers. `.ci/dist` runs `exercise BINARY FOLDER ROUNDS` with a
-//! `BINARY` that counts what it does. In each round, each user publishes once to each kind of channel.
+//! and to rooms, with and without history, PHP to browsers, and clients of Redis keep values.
+//! `.ci/dist` runs `exercise BINARY FOLDER ROUNDS` with a `BINARY` that counts what it does. In each round, each user
+//! publishes once to each kind of channel.
 //!
 //! It needs nothing but the standard library, and waits for every delivery.
 #![expect(clippy::print_stdout, reason = "what was done is what it tells")]
 #[path = "exercise/php.rs"]
 mod php;
+#[path = "exercise/redis.rs"]
+mod redis;
 
 use std::error::Error;
 use std::fs::File;
@@ -21,7 +24,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const USERS: usize = 40;
 /// The members of each room; half of them are on each node.
 const MEMBERS: usize = 10;
-/// The rounds of users for each round of PHP.
+/// The rounds of users for each round of PHP, and of Redis.
 const ROUNDS_FOR_PHP: usize = 3;
 /// How long to wait for a node that starts, and for an answer.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -84,6 +87,9 @@ fn main() -> Result<()> {
     let began = Instant::now();
     let messages = php::exercise([&first, &second], rounds / ROUNDS_FOR_PHP)?;
     println!("{messages} messages of PHP in {:.1} s", began.elapsed().as_secs_f64());
+    let began = Instant::now();
+    let commands = redis::exercise([&first, &second], rounds / ROUNDS_FOR_PHP)?;
+    println!("{commands} commands of Redis in {:.1} s", began.elapsed().as_secs_f64());
     second.stop()?;
     first.stop()
 }
@@ -113,6 +119,7 @@ struct Node {
     browsers: SocketAddr,
     /// For its workers.
     workers: SocketAddr,
+    redis: SocketAddr,
 }
 
 impl Node {
@@ -120,6 +127,7 @@ impl Node {
     fn start(binary: &Path, folder: &Path, name: &str, join: Option<SocketAddr>) -> Result<Self> {
         let free = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr();
         let (clients, mesh, browsers, workers) = (free()?, free()?, free()?, free()?);
+        let redis = free()?;
         let mut command = Command::new(binary);
         command.args(["serve", "--stop-with-stdin", "--name", name]);
         command.args(["--listen", &clients.to_string(), "--mesh-listen", &mesh.to_string()]);
@@ -127,10 +135,11 @@ impl Node {
         command.arg("--secret-file").arg(folder.join("secret"));
         command.arg(format!("--set=gatewayworker.listen={browsers}"));
         command.arg(format!("--set=gatewayworker.workers_listen={workers}"));
+        command.arg(format!("--set=redis.listen={redis}"));
         command.args(join.map(|seed| format!("--join={seed}")));
         let log = File::create(folder.join(format!("{name}.log")))?;
         let process = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()?;
-        let node = Self { process, clients, mesh, browsers, workers };
+        let node = Self { process, clients, mesh, browsers, workers, redis };
         let began = Instant::now();
         while !node.is_ready().unwrap_or(false) {
             if began.elapsed() > PATIENCE {
