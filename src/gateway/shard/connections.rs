@@ -12,7 +12,8 @@ use crate::protocol::channel::Channel;
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Connections<S> {
-    pub(super) places: Slab<Connection<S>>,
+    /// Each in a box. One block for all would be copied as it grows, and the allocator keeps the old copies.
+    pub(super) places: Slab<Box<Connection<S>>>,
     generation: u32,
 }
 
@@ -26,19 +27,14 @@ impl<S> Connections<S> {
         &mut self,
         make: impl FnOnce(ConnectionKey) -> Connection<S>,
     ) -> &mut Connection<S> {
-        if self.places.len() == self.places.capacity() {
-            // Grows by an eighth. If it doubled, half of the room for thousands of connections could stay
-            // empty.
-            self.places.reserve_exact(self.places.len().max(512) / 8);
-        }
         self.generation = self.generation.wrapping_add(1);
         let place = self.places.vacant_entry();
         let key = ConnectionKey { index: place.key(), generation: self.generation };
-        place.insert(make(key))
+        place.insert(Box::new(make(key)))
     }
 
     pub(super) fn get_mut(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
-        self.places.get_mut(key.index).filter(|connection| connection.key == key)
+        self.places.get_mut(key.index).map(Box::as_mut).filter(|connection| connection.key == key)
     }
 
     /// A connection that isn't closing.
@@ -46,7 +42,7 @@ impl<S> Connections<S> {
         self.get_mut(key).filter(|connection| !connection.closing)
     }
 
-    pub(super) fn remove(&mut self, key: ConnectionKey) -> Option<Connection<S>> {
+    pub(super) fn remove(&mut self, key: ConnectionKey) -> Option<Box<Connection<S>>> {
         self.get_mut(key)?;
         self.places.try_remove(key.index)
     }
@@ -74,7 +70,7 @@ impl<S> Connections<S> {
     /// Lets clients that speak other protocols go by other rules.
     pub(super) fn follow(&mut self, reception: Option<&dyn Reception>) {
         let Some(reception) = reception else { return };
-        for (_, Connection { session, .. }) in &mut self.places {
+        for session in self.places.iter_mut().map(|(_, connection)| &mut connection.session) {
             let newer = session.dialect.as_ref().and_then(|it| reception.dialect(it.id()));
             if newer.is_some() {
                 session.dialect = newer;
@@ -85,7 +81,7 @@ impl<S> Connections<S> {
     /// Looks for clients that read slowly, among a part of the connections.
     pub(super) fn laggards(&self, from: usize) -> Looked {
         laggards::look(from, self.places.capacity(), |place| {
-            let Connection { session, backlog, stuck, .. } = self.places.get(place)?;
+            let Connection { session, backlog, stuck, .. } = &**self.places.get(place)?;
             Some((&session.info.user, session.info.client, backlog.bytes(), *stuck))
         })
     }
