@@ -28,12 +28,13 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// After a link that lived this long, the next pause is the shortest again.
 const LIVED: Duration = Duration::from_secs(1);
-/// Dials to targets that begin at one time. If a large cluster starts at once, each node has a handshake with each other
-/// one. With all of them in progress, most would take longer than a silent connection lives.
-const BEGINNING_MAX: usize = 8;
-/// A dial without an answer lets another one begin after this part of the idle timeout. Many addresses may belong to dead
-/// nodes.
-const TURNS: u32 = 5;
+/// Dials to members at one time. If a large cluster starts at once, each node has a handshake with each other one. With
+/// more of them in progress, all would be late, and their repeats would keep the nodes too busy for any to succeed.
+const OF_MEMBERS_MAX: usize = 4;
+/// Dials to other addresses that begin at one time.
+const BEGINNING_MAX: usize = 16;
+/// Such a dial without an answer lets another one begin after this time. Many of the addresses belong to dead nodes.
+const BEGINNING: Duration = Duration::from_millis(200);
 /// Addresses remembered for gossip; the one that may be dialled again soonest is forgotten first.
 const WANTED_MAX: usize = 256;
 /// Dials for gossip at one time.
@@ -63,15 +64,27 @@ impl DialBackoff {
     }
 }
 
+/// Which dials one takes turns with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum DialKind {
+    /// Gossip says that the node lives.
+    Member { has_failed: bool },
+    /// A seed, or a member that was lost.
+    Address,
+}
+
 /// The addresses that are being dialled.
 pub(super) struct Dials {
     state: Mutex<DialState>,
+    /// First dials and repeated ones. So members that stay silent don't hold up the others.
+    of_members: [Semaphore; 2],
     beginning: Semaphore,
 }
 
 impl Default for Dials {
     fn default() -> Self {
-        Self { state: Mutex::default(), beginning: Semaphore::new(BEGINNING_MAX) }
+        let of_members = [OF_MEMBERS_MAX; 2].map(Semaphore::new);
+        Self { state: Mutex::default(), of_members, beginning: Semaphore::new(BEGINNING_MAX) }
     }
 }
 
@@ -107,6 +120,29 @@ impl Dials {
         lock(&self.state).targets.values().filter_map(|kept| kept.unreached.clone()).collect()
     }
 
+    /// Dials when it is this one's turn, if that is still `wanted` then.
+    pub(super) async fn in_turn(
+        &self,
+        kind: DialKind,
+        wanted: impl FnOnce() -> bool,
+        dial: impl Future<Output = Result<Arc<Link>, NoLink>>,
+    ) -> Option<Result<Arc<Link>, NoLink>> {
+        if let DialKind::Member { has_failed } = kind {
+            let _turn = self.of_members[usize::from(has_failed)].acquire().await;
+            return if wanted() { Some(dial.await) } else { None };
+        }
+        let turn = self.beginning.acquire().await;
+        if !wanted() {
+            return None;
+        }
+        let mut dial = std::pin::pin!(dial);
+        if let Ok(outcome) = timeout(BEGINNING, &mut dial).await {
+            return Some(outcome);
+        }
+        drop(turn);
+        Some(dial.await)
+    }
+
     pub(super) fn set_unreached(&self, target: &Target, unreached: Option<Unreached>) {
         if let Some(kept) = lock(&self.state).targets.get_mut(target) {
             kept.unreached = unreached;
@@ -115,24 +151,6 @@ impl Dials {
 }
 
 impl Mesh {
-    /// Dials when it is this one's turn, if that is still `wanted` then.
-    pub(super) async fn in_turn(
-        &self,
-        wanted: impl FnOnce() -> bool,
-        dial: impl Future<Output = Result<Arc<Link>, NoLink>>,
-    ) -> Option<Result<Arc<Link>, NoLink>> {
-        let turn = self.dials.beginning.acquire().await;
-        if !wanted() {
-            return None;
-        }
-        let mut dial = std::pin::pin!(dial);
-        if let Ok(outcome) = timeout(self.config.idle_timeout / TURNS, &mut dial).await {
-            return Some(outcome);
-        }
-        drop(turn);
-        Some(dial.await)
-    }
-
     /// Keeps links with these and stops dialling all others.
     pub(super) fn set_targets(self: &Arc<Self>, targets: Vec<Target>) {
         let mut state = lock(&self.dials.state);
@@ -237,6 +255,23 @@ mod tests {
             assert!(pause >= longest / 2 && pause <= longest, "{failures}: {pause:?}");
         }
         assert!(DialBackoff { failures: 40 }.pause() >= BACKOFF_MAX / 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_few_slow_dials_to_members_hold_up_those_of_their_kind_and_no_others() {
+        let (dials, begun) = (Dials::default(), &Mutex::new(Vec::new()));
+        let [first, again] = [false, true].map(|has_failed| DialKind::Member { has_failed });
+        let kinds = [again, first, DialKind::Address];
+        let dial = |kind| async move {
+            lock(begun).push(kind);
+            std::future::pending().await
+        };
+        let turns =
+            kinds.repeat(50).into_iter().map(|kind| dials.in_turn(kind, || true, dial(kind)));
+        let all = futures_util::future::join_all(turns);
+        assert!(timeout(Duration::from_secs(1), all).await.is_err());
+        let counts = kinds.map(|kind| lock(begun).iter().filter(|it| **it == kind).count());
+        assert_eq!(counts, [OF_MEMBERS_MAX, OF_MEMBERS_MAX, 50]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Mesh;
-use super::dial::DialBackoff;
+use super::dial::{DialBackoff, DialKind};
 use super::endpoint::{dial, dial_afresh};
 use super::link::Link;
 use super::refusal::NoLink;
@@ -18,17 +18,22 @@ use crate::protocol::ids::{Incarnation, NodeId};
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Longest pause between such dials. Each is twice as long as the one before.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(30);
+/// Of two nodes, the one with the lesser id dials, and the other only this long after their link has ended. So they
+/// don't make two links at once, of which one is closed again.
+const TURN: Duration = Duration::from_secs(1);
 
 /// Keeps a link with a target until this is dropped.
 pub(super) async fn keep(mesh: Arc<Mesh>, target: Target) {
     let attempts = DialAttempts::new(mesh.answered.at(target.address).is_some());
-    let (backoff, alone) = (DialBackoff::default(), Instant::now());
-    let mut keeper = LinkKeeper { mesh, target, attempts, backoff, alone, asks: 0 };
+    // While a large cluster starts, the first dial may wait long for its turn.
+    let (backoff, both_dial) = (DialBackoff::default(), Instant::now() + mesh.config.idle_timeout);
+    let mut keeper =
+        LinkKeeper { mesh, target, attempts, backoff, both_dial, has_failed: false, asks: 0 };
     loop {
         match keeper.find() {
             Some(link) => keeper.hold(&link).await,
             None if keeper.is_first() => keeper.dial().await,
-            None => sleep_until(keeper.alone + keeper.mesh.config.idle_timeout).await,
+            None => sleep_until(keeper.both_dial).await,
         }
     }
 }
@@ -38,8 +43,10 @@ struct LinkKeeper {
     target: Target,
     attempts: DialAttempts,
     backoff: DialBackoff,
-    /// Since when there is no link.
-    alone: Instant,
+    /// From when on the node with the greater id dials, too.
+    both_dial: Instant,
+    /// Whether the last dial has failed, and there was no link since.
+    has_failed: bool,
     /// How often it was asked who else answers at the address.
     asks: u32,
 }
@@ -53,12 +60,10 @@ impl LinkKeeper {
         by_id.or_else(|| self.mesh.link_at(self.target.address))
     }
 
-    /// Whether it is this node's turn to dial. Of two nodes, the one with the lesser id dials, and the other only after an
-    /// idle timeout without a link. So they don't make two links at once, of which one is closed again.
+    /// Whether it is this node's turn to dial.
     fn is_first(&self) -> bool {
         let dials = |other: &NodeId| self.mesh.config.node < *other;
-        self.target.id.as_ref().is_none_or(dials)
-            || self.alone.elapsed() >= self.mesh.config.idle_timeout
+        self.target.id.as_ref().is_none_or(dials) || Instant::now() >= self.both_dial
     }
 
     /// Waits for the end of a link, or until it is time to ask who else answers at the address.
@@ -72,7 +77,7 @@ impl LinkKeeper {
             }
         }
         link.ended.cancelled().await;
-        self.alone = Instant::now();
+        (self.both_dial, self.has_failed) = (Instant::now() + TURN, false);
         self.asks = 0;
         self.backoff.ended(link.age());
         sleep(self.backoff.pause()).await;
@@ -89,12 +94,17 @@ impl LinkKeeper {
         let (mesh, address) = (self.mesh.clone(), self.target.address);
         // The other end may have dialled meanwhile.
         let wanted = || self.find().is_none();
+        let kind = match self.target.id {
+            Some(_) => DialKind::Member { has_failed: self.has_failed },
+            None => DialKind::Address,
+        };
         let outcome = match self.asks {
-            0 => mesh.in_turn(wanted, dial(&mesh, address)).await,
-            _ => mesh.in_turn(wanted, dial_afresh(&mesh, address)).await,
+            0 => mesh.dials.in_turn(kind, wanted, dial(&mesh, address)).await,
+            _ => mesh.dials.in_turn(kind, wanted, dial_afresh(&mesh, address)).await,
         };
         let Some(outcome) = outcome else { return };
         let met = mesh.note_met(address, &outcome);
+        self.has_failed = outcome.is_err();
         let Err(failure) = outcome else { return };
         let unreached = self.judge(met, &failure).await;
         mesh.dials.set_unreached(&self.target, unreached);
