@@ -111,7 +111,7 @@ impl Roster {
     /// Whether the next snapshot isn't due yet. `changed`: when an input or the snapshot has changed last.
     pub fn rests(&mut self, now: Millis, changed: Millis) -> bool {
         self.stall.observe(now);
-        let quiet_ms = now.since(changed.max(self.stall.until()));
+        let quiet_ms = now.since(changed.max(self.stall.deaf_until()));
         let further = self.liveness.live().count().saturating_sub(PACED_FROM) as u64;
         let pace_ms = (further * PACE_MS_EACH).min(self.round_ms / 2);
         now.since(self.observed) < if quiet_ms >= ALERT_MS { REST_MS.max(pace_ms) } else { pace_ms }
@@ -121,8 +121,9 @@ impl Roster {
     /// [`super::stall::TICK_MS`].
     pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
         self.observed = now;
-        let stalled = self.stall.observe(now);
-        inputs.findings.iter().for_each(|finding| self.verdicts.hear(now, stalled, finding));
+        let was_late = self.stall.observe(now);
+        let stalled = was_late && now < self.stall.deaf_until();
+        inputs.findings.iter().for_each(|finding| self.verdicts.hear(now, was_late, finding));
         self.verdicts.observe(now, inputs.linked);
         let members = self.members(now, stalled, inputs);
         let up = members.iter().filter(|member| member.facts.state == MemberState::Up);

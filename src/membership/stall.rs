@@ -18,12 +18,13 @@ pub struct StallGuard {
     gossip_interval_ms: u64,
     last: Option<Millis>,
     stalled_until: Millis,
+    deaf_until: Millis,
 }
 
 impl StallGuard {
     /// A guard of a process that hasn't stalled yet.
     pub fn new(gossip_interval_ms: u64) -> Self {
-        Self { gossip_interval_ms, last: None, stalled_until: Millis(0) }
+        Self { gossip_interval_ms, last: None, stalled_until: Millis(0), deaf_until: Millis(0) }
     }
 
     /// Whether this process is stalled, or was stalled so recently that it can't judge the others
@@ -40,15 +41,17 @@ impl StallGuard {
         now < self.stalled_until && !without(Rule::SelfDoubt)
     }
 
-    /// When the last doubt ends, or has ended.
-    pub fn until(&self) -> Millis {
-        self.stalled_until
+    /// Until when it doubts itself for a stall in which it missed a round of gossip. Only after such a one may it and the
+    /// others seem silent to each other.
+    pub fn deaf_until(&self) -> Millis {
+        self.deaf_until
     }
 
     /// Notes that this process heard nothing for the last `deaf_ms`.
     pub fn doubt(&mut self, now: Millis, deaf_ms: u64) {
         let doubt = deaf_ms.min(DOUBT_MS_MAX) + ROUNDS * self.gossip_interval_ms;
-        self.stalled_until = self.stalled_until.max(now + doubt);
+        self.deaf_until = self.deaf_until.max(now + doubt);
+        self.stalled_until = self.stalled_until.max(self.deaf_until);
     }
 }
 
@@ -84,6 +87,7 @@ mod tests {
         assert!(guard.observe(Millis(1_350)), "300 ms late");
         assert!(guard.observe(Millis(1_500)));
         assert!(!guard.observe(Millis(1_650)));
+        assert_eq!(guard.deaf_until(), Millis(0), "the node has gone on serving");
         assert!(guard.observe(Millis(8_000)), "more than a round late");
         for late in 1..=(DOUBT_MS_MAX + 3 * 5_000) / TICK_MS {
             let over = late * TICK_MS == DOUBT_MS_MAX + 3 * 5_000;

@@ -74,11 +74,14 @@ impl ViewTracker {
     pub fn observe(&mut self, now: Millis, candidates: Vec<Candidate>) -> View {
         let seen = match self.last.take() {
             Some(last) if last.candidates == candidates => last,
-            _ => Eligibility {
-                qualified: View::qualified(&candidates),
-                eligible: View::eligible(&candidates),
-                candidates,
-            },
+            _ => {
+                let qualified = View::qualified(&candidates);
+                let eligible = match qualified.is_empty() {
+                    true => View::eligible(&candidates),
+                    false => qualified.clone(),
+                };
+                Eligibility { qualified, eligible, candidates }
+            }
         };
         self.dismiss(now, &seen.eligible);
         for member in seen.eligible.members() {

@@ -92,7 +92,9 @@ impl Placement {
 /// Where a slot is on the ring. Slots lie at equal distances. If they were hashed, their deviation would add
 /// to that of the entries, and sets of slots couldn't travel as ranges.
 fn place_of(slot: Slot, slots: u16) -> u64 {
-    ((u128::from(slot.0) << 64) / u128::from(slots.max(1))) as u64
+    // This is `(slot << 64) / slots` in two steps. A division of 128 bits is several times slower.
+    let (high, slots) = (u64::from(slot.0) << 32, u64::from(slots.max(1)));
+    ((high / slots) << 32) | (((high % slots) << 32) / slots)
 }
 
 /// One of a node's entries on the ring.
