@@ -139,6 +139,22 @@ impl Store {
         if let Some(state) = self.0.own.as_ref().and_then(|own| own.read(&key)) {
             return StoreResult(Stage::Known(Some(Ok(state))));
         }
+        self.ask_for(key)
+    }
+
+    /// Reads a key without overtaking the read `before`, if that is of the same slot.
+    pub fn read_behind(
+        &self,
+        before: Option<&StoreResult<ValueState>>,
+        key: ValueKey,
+    ) -> StoreResult<ValueState> {
+        match before {
+            Some(StoreResult(Stage::Asked(..))) => self.ask_for(key),
+            _ => self.read(key),
+        }
+    }
+
+    fn ask_for(&self, key: ValueKey) -> StoreResult<ValueState> {
         self.ask(ValueQuery::Read(key), |reply| match reply {
             Reply::Value(ValueAnswer::State(state)) => Some(state),
             _ => None,

@@ -91,10 +91,15 @@ impl RedisPipeline {
         let kind = if self.underway.is_empty() { Some(own) } else { self.kind.with(own) };
         let Some(kind) = kind.filter(|_| !self.is_unsettled) else { return false };
         self.kind = kind;
-        self.underway.push_back(match kind {
-            RunKind::Reads => StartedCommand::Read(store.read(step.key), shape),
+        let before = match self.underway.back() {
+            Some(StartedCommand::Read(read, _)) => Some(read),
+            _ => None,
+        };
+        let started = match kind {
+            RunKind::Reads => StartedCommand::Read(store.read_behind(before, step.key), shape),
             RunKind::Writes { .. } => StartedCommand::Write(store.step(step), shape),
-        });
+        };
+        self.underway.push_back(started);
         true
     }
 

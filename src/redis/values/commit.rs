@@ -97,7 +97,10 @@ pub(in crate::redis) async fn read_keys(
     mut take: impl FnMut(ValueKey, ValueState) -> Result<(), Resp>,
 ) -> Result<(), Resp> {
     for keys in keys.chunks(REQUESTS_AT_ONCE) {
-        let reads: Vec<_> = keys.iter().map(|key| store.read(key.clone())).collect();
+        let mut reads = Vec::with_capacity(keys.len());
+        for key in keys {
+            reads.push(store.read_behind(reads.last(), key.clone()));
+        }
         for (key, read) in keys.iter().zip(reads) {
             take(key.clone(), read.await?)?;
         }
