@@ -326,7 +326,9 @@ impl Engine {
     fn update_status(&self, number: u64) {
         let (core, before) = (lock(&self.core), self.status.load());
         let (held, _) = core.ownership().sizes();
-        let rests = before.copies.is_whole() && before.slots_claiming == 0;
+        // The roles are counted anew after each promise.
+        let same_roles = Arc::ptr_eq(&before.owned, &core.ownership().roles().ranges);
+        let rests = same_roles && before.copies.is_whole() && before.slots_claiming == 0;
         let is_due = !rests || number.is_multiple_of(1 + held as u64 / SLOTS_PER_UPDATE);
         let status = if is_due { core.status() } else { core.status_with(before.copies) };
         self.status.store(Arc::new(status));

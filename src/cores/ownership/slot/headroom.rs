@@ -100,6 +100,10 @@ impl Usage {
     /// Notes that a holding that took `before` bytes takes what it takes now.
     pub(crate) fn note(&mut self, holding: &Holding, before: usize) {
         self.held = (self.held + holding.bytes() as u64).saturating_sub(before as u64);
+        // Whether there are any values can't wait for the next count: older nodes are refused from the first one on.
+        if self.parts.values == 0 && !holding.values.is_bare() {
+            self.parts.values = holding.values.bytes() as u64;
+        }
     }
 
     /// Finds out again whether there is room. If a member dies, the others take over its copies: room for
