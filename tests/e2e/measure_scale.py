@@ -9,18 +9,23 @@ packets for one peer."""
 import argparse
 import asyncio
 import contextlib
+import itertools
 import pathlib
 import statistics
 import time
 
 from harness import cluster, eventually
 from harness.cluster import SLOTS
+from harness.failover import CAUGHT_UP_S, Plan, Report
 from harness.figures import add_numbers, machine, parser, tell
 from harness.latency import latency, used
 from harness.listeners import read_all, running, subscribers
+from harness.recorder import Recorder
+from harness.traffic import Traffic
 
 HOME_S = 180.0
 POLL_S = 0.02
+LARGE = 40
 # Headings, and where the figure below each is.
 COLUMNS = {
     "nodes": ("nodes",),
@@ -74,6 +79,11 @@ def loopback_bytes():
     return int(values[0])
 
 
+def poll_s(c, least=POLL_S):
+    """The pause between two questions. Each is work for all nodes, and large clusters leave little CPU."""
+    return least if len(c.running) <= LARGE else 1.0
+
+
 async def home(c, observer):
     """Waits until the running nodes, and no others, are one cluster: equal views, each slot with one
     owner and all its copies. All are asked through one of them: to ask each for all others would be
@@ -90,7 +100,7 @@ async def home(c, observer):
             assert not any(each[lacking] for each in said), lacking
         return True
 
-    await eventually(agreed, HOME_S, f"{len(names)} nodes are one cluster", POLL_S)
+    await eventually(agreed, HOME_S, f"{len(names)} nodes are one cluster", poll_s(c))
 
 
 async def claims_of(nodes):
@@ -119,13 +129,15 @@ async def change(c, doing):
     }
 
 
-async def start(c):
-    """From launching all processes at once."""
+async def start(c, group):
+    """From launching the first process. So many start at once, and the next ones when all is home."""
     began = time.monotonic()
-    for node in c:
-        node.launch()
-    await asyncio.gather(*(node.ready(HOME_S, poll=0.2) for node in c))
-    await home(c, c[0])
+    for first in range(0, len(c), group):
+        nodes = c.nodes[first : first + group]
+        for node in nodes:
+            node.launch()
+        await asyncio.gather(*(node.ready(HOME_S, poll=poll_s(c, 0.2)) for node in nodes))
+        await home(c, c[0])
     seconds = time.monotonic() - began
     cpu = statistics.mean(node.cpu_seconds() for node in c)
     return {"seconds": round(seconds, 2), "cpu_ms": round(cpu * 1000)}
@@ -173,10 +185,27 @@ async def heard_everywhere(c, channel):
         yield
 
 
+async def survive(c, kills, rate):
+    """Kills owners of busy channels, one after the other. Fails if anything is lost that was acknowledged."""
+    plan, recorder = Plan(nodes=len(c), rate=rate), Recorder()
+    async with Traffic(c, recorder, plan.channels, rate, sdks=()) as traffic:
+        for channel in itertools.islice(itertools.cycle(plan.channels), kills):
+            dies = c.named(await c.running[0].owner(channel))
+            dies.kill()
+            await c.gone(dies, channel, within=30, poll=poll_s(c))
+            await home(c, c.running[0])
+        await traffic.stop()
+        report = Report(plan, 0, [], recorder, await traffic.arrived(CAUGHT_UP_S))
+    assert not report.problems(), report.problems()
+    print(f"{kills} kills; {recorder.acknowledged} publications acknowledged, none lost", flush=True)
+    return {"kills": kills, "acknowledged": recorder.acknowledged}
+
+
 async def grown(size, options):
     """The figures of one size."""
-    async with cluster(size, start=False, one_thread=False) as c:
-        found = {"nodes": size, "start": await start(c)}
+    more = f'gossip_interval = "{options.gossip}ms"\n'
+    async with cluster(size, start=False, one_thread=False, more=more) as c:
+        found = {"nodes": size, "start": await start(c, options.group or size)}
         await c.lined()
         await settled(c)
         found["rest"] = await rest(c, options.rest)
@@ -194,10 +223,17 @@ async def grown(size, options):
         async def death():
             dies.kill()
             # Until then it would be asked, too.
-            await c.gone(dies, key, within=10, poll=POLL_S)
+            await c.gone(dies, key, within=30, poll=poll_s(c))
+
+        async def joins():
+            node = c.node("joining")
+            node.launch()
+            await node.ready(HOME_S, poll_s(c))
 
         found["death"] = await change(c, death)
-        found["join"] = await change(c, c.node("joining").start)
+        found["join"] = await change(c, joins)
+        if options.kills:
+            found["survived"] = await survive(c, options.kills, options.rate)
     return found
 
 
@@ -256,6 +292,9 @@ def main():
     words = add_numbers(
         parser(__doc__, "scale"),
         {
+            "gossip": (100, "`gossip_interval` of the nodes, in milliseconds"),
+            "group": (0, "nodes that start at once; 0 = all"),
+            "kills": (0, "nodes that are killed at the end while clients publish"),
             "rest": (10, "seconds in which nothing happens"),
             "rate": (200, "publications a second"),
             "seconds": (5, "how long they are published"),
