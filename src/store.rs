@@ -5,6 +5,8 @@
 //! in the order of the calls. Nothing else keeps its order: a read may overtake a change, and the other way round.
 mod keys;
 mod queues;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::pin::Pin;

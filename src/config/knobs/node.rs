@@ -53,7 +53,7 @@ pub(super) const NODE: &[Knob<Config>] = &knobs_of! { Config;
         "This node's share of the ring relative to others.",
         "a whole number from 1 to 64", |weight| (1..=WEIGHT_MAX).contains(weight);
     gossip_interval:
-        "Pause between two rounds of gossip. Shorter notices dead nodes sooner and costs traffic; from 100 nodes on, 200ms to 250ms is right.",
+        "Pause between two rounds of gossip. Shorter notices silent nodes sooner and costs traffic; for 100 nodes, 1s is right. A silent link ends after ten rounds, but after 1s at least and 8s at most.",
         "a duration from 20ms to 5s", |pause| (Duration::from_millis(20)..=Duration::from_secs(5)).contains(pause);
     linger:
         "How long a busy client thread waits for more messages, to handle them together. With 700us, a message costs up to a third less CPU, but each node on its way may delay it by this time. 0s = never.",

@@ -84,9 +84,9 @@ class Hoarder:
         self.reader, self.writer, self.number = reader, writer, number
 
     @classmethod
-    async def dial(cls, node: Node, number: int) -> Self:
+    async def dial(cls, node: Node, number: int, packed: bool = True) -> Self:
         client = cls(*await asyncio.open_connection(node.host, node.port), number)
-        packs = "Sec-WebSocket-Extensions: permessage-deflate\r\n"
+        packs = "Sec-WebSocket-Extensions: permessage-deflate\r\n" if packed else ""
         lines = HANDSHAKE.format(
             query="", host=f"{node.host}:{node.port}", headers=f"Connection: Upgrade\r\n{packs}"
         )
@@ -231,6 +231,8 @@ class Kind:
     clients: int
     act: Callable[[Hoarder], Awaitable[None]]
     strangers: bool = False
+    # Whether the node packs what it sends them.
+    packed: bool = True
 
 
 KINDS = {
@@ -246,6 +248,7 @@ KINDS = {
     "publications at once": Kind(60, publications),
     "unread answers": Kind(150, unread),
     "unread recovered publications": Kind(100, recovered),
+    "the same, not packed": Kind(100, recovered, packed=False),
 }
 
 
@@ -264,7 +267,7 @@ class Crowd:
         async def work() -> None:
             for number in turns:
                 with contextlib.suppress(OSError, asyncio.IncompleteReadError):
-                    client = await Hoarder.dial(self.node, number)
+                    client = await Hoarder.dial(self.node, number, self.kind.packed)
                     self.present.append(client)
                     await self.kind.act(client)
                     self.done += 1
