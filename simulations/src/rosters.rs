@@ -20,8 +20,10 @@ use rand::{Rng as _, SeedableRng as _};
 
 /// The pause between two rounds of gossip that the manual names for hundreds of nodes.
 const ROUND_MS: u64 = 1_000;
-/// How long each phase lasts. By then all have heard all.
-const PHASE_MS: u64 = 16 * ROUND_MS;
+/// After this time at the latest, all have heard what a node says.
+const NEWS_MS: u64 = 4 * ROUND_MS;
+/// How long each phase lasts.
+const PHASE_MS: u64 = 4 * NEWS_MS;
 
 /// The mean CPU time of a node.
 #[derive(Debug)]
@@ -126,10 +128,11 @@ impl Watchers {
         let said =
             |it: &Watcher| Sighting { generation: 1, member: Arc::new(it.roster.me().clone()) };
         let said: Vec<Sighting> = self.all.iter().map(said).collect();
+        let all_hear = self.now.0.is_multiple_of(NEWS_MS);
         for watcher in &mut self.all {
             watcher.sightings.extend_from_slice(&said[watcher.sightings.len()..]);
             for (known, new) in watcher.sightings.iter_mut().zip(&said) {
-                if self.random.random_bool(0.5) && known != new {
+                if (all_hear || self.random.random_bool(0.5)) && known != new {
                     (*known, watcher.changed) = (new.clone(), self.now);
                 }
             }

@@ -158,9 +158,11 @@ class Traffic:
         return line.number, await keeper.publish_until_acknowledged(line)
 
     async def _add_keeper(self, number):
-        """Gives each node a keeper of the even channels, then one of the odd ones, and so on."""
-        nodes = self._nodes_from(number)
-        channels = self.channels[(number // len(nodes)) % 2 :: 2]
+        """Gives each node a keeper of the even channels, then one of the odd ones, and so on. With no more keepers
+        than nodes, they alternate."""
+        nodes, (keepers, _) = self._nodes_from(number), self._sizes
+        turn = number // len(nodes) if keepers > len(nodes) else number
+        channels = self.channels[turn % 2 :: 2]
         account = self.recorder.account(f"keeper-{number}", "keeper", channels)
         learns = (number // 2) % 2 == 0
         keeper = Keeper(account.name, nodes, account, learns, self.seed)
