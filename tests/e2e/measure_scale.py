@@ -20,11 +20,13 @@ from harness.failover import CAUGHT_UP_S, Plan, Report
 from harness.figures import add_numbers, machine, parser, tell
 from harness.latency import latency, used
 from harness.listeners import read_all, running, subscribers
+from harness.node import START_S
 from harness.recorder import Recorder
 from harness.traffic import Traffic
 
 HOME_S = 180.0
 POLL_S = 0.02
+# More nodes than this leave little CPU, so they are asked less often and get more time.
 LARGE = 40
 # Headings, and where the figure below each is.
 COLUMNS = {
@@ -223,12 +225,12 @@ async def grown(size, options):
         async def death():
             dies.kill()
             # Until then it would be asked, too.
-            await c.gone(dies, key, within=30, poll=poll_s(c))
+            await c.gone(dies, key, within=10 if size <= LARGE else 30, poll=poll_s(c))
 
         async def joins():
             node = c.node("joining")
             node.launch()
-            await node.ready(HOME_S, poll_s(c))
+            await node.ready(START_S if size <= LARGE else HOME_S, poll_s(c))
 
         found["death"] = await change(c, death)
         found["join"] = await change(c, joins)
