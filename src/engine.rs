@@ -34,7 +34,7 @@ const EVENTS_AT_ONCE: usize = 256;
 const SLICE_MS: u64 = 2;
 /// Ticks between two updates of the status.
 const STATUS_TICKS: u64 = 4;
-/// While all slots have their copies, these are counted less often: by one update for so many slots that have data.
+/// While all slots have their copies, one count of copies is skipped for every so many slots that have data.
 const SLOTS_PER_UPDATE: u64 = 1_024;
 
 /// How far the node has come in joining or leaving, as the cores say.

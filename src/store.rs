@@ -144,7 +144,7 @@ impl Store {
         self.ask_for(key)
     }
 
-    /// Reads a key without overtaking the read `before`, if that is of the same slot.
+    /// Reads a key. If the read `before` is of the same slot, this one doesn't overtake it.
     pub fn read_behind(
         &self,
         before: Option<&StoreResult<ValueState>>,

@@ -3,8 +3,8 @@
 //! In reading order: [`simulate`] is the program of the first two. `world` runs the cores under a virtual
 //! clock, and `cluster` runs whole nodes under one. `closings` runs the part that tells applications of
 //! GatewayWorker who is gone, and `bus` the part that carries messages between processes. `rosters` measures membership.
-//! [`chaos`] is the program of
-//! the third: real processes of the shipped binary. `checkers` has one file for each promise.
+//! [`chaos`] is the program of the third: real processes of the shipped binary.
+//! `checkers` has one file for each promise.
 #![expect(clippy::print_stdout, reason = "the report of a run goes to the terminal")]
 
 mod bus;

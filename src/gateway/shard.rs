@@ -156,7 +156,7 @@ impl<T: Transport> ShardSeed<T> {
     }
 }
 
-/// Whether a message brings a client so much that it has missed that writing it out takes a millisecond or more.
+/// Whether a message brings a client many missed publications. Encoding them holds up the thread.
 fn takes_long(message: &ShardMessage) -> bool {
     let ShardMessage::Reply { reply: Reply::Subscribed(missed), .. } = message else {
         return false;

@@ -35,7 +35,7 @@ pub const LOST_FOR_MS: u64 = 3_600_000;
 /// For this long after its inputs have changed, the roster wants to make a snapshot at each tick. All its short waits are
 /// over by then.
 const ALERT_MS: u64 = 2_500;
-/// Later it makes one only so often: each is work for all members, and only long waits can end.
+/// After that, this is the pause between two snapshots. Each one looks at all members.
 const REST_MS: u64 = 500;
 /// With more members than this, even news waits for the next snapshot, so that one serves for much of it. Otherwise the
 /// nodes of a large cluster that starts would be too busy with snapshots to answer each other.

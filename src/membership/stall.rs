@@ -41,8 +41,8 @@ impl StallGuard {
         now < self.stalled_until && !without(Rule::SelfDoubt)
     }
 
-    /// Until when it doubts itself for a stall in which it missed a round of gossip. Only after such a one may it and the
-    /// others seem silent to each other.
+    /// The end of its doubt after a stall that was longer than a round of gossip. A shorter stall makes no node seem
+    /// silent.
     pub fn deaf_until(&self) -> Millis {
         self.deaf_until
     }

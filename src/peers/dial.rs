@@ -64,7 +64,7 @@ impl DialBackoff {
     }
 }
 
-/// Which dials one takes turns with.
+/// Dials of the same kind wait for each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DialKind {
     /// Gossip says that the node lives.

@@ -18,7 +18,7 @@ use crate::protocol::time::Millis;
 
 /// How often the memory in use is counted. Changes of data in between are added at once.
 const COUNT_MS: u64 = 500;
-/// While half of the memory is free, the data is counted less often: by one pause for so many slots that have some.
+/// While half of the memory is free, one count of the data is skipped for every so many slots that have data.
 const SLOTS_PER_PAUSE: usize = 2_048;
 /// Most slots with data in which one tick looks for what has expired.
 const EXPIRED_PER_TICK: usize = 160;
@@ -44,7 +44,7 @@ pub(crate) struct Slots {
     counted: RefCell<Option<Roles>>,
     /// The slot at which the next look for expired data begins.
     expire_from: Slot,
-    /// How often the data wasn't counted since it was last.
+    /// How many counts of the data were skipped in a row.
     pauses: usize,
     /// When users were last looked at of whom not everything could be noted.
     pub(super) looked_at_unsure: Millis,
