@@ -49,8 +49,6 @@ struct Watcher {
     /// Of all nodes, in their order.
     sightings: Vec<Sighting>,
     findings: Vec<Finding>,
-    /// When the inputs or the snapshot have changed last.
-    changed: Millis,
     last: Option<Snapshot>,
 }
 
@@ -80,15 +78,8 @@ impl Watchers {
             let mut config = MembershipConfig::new(id.clone(), 1, address);
             config.detector.gossip_interval = Duration::from_millis(ROUND_MS);
             let lookout = Lookout::new(SLOTS_DEFAULT, ServingGate::new(Degraded::Half));
-            let (roster, changed) = (Roster::new(&config), Millis(0));
-            all.push(Watcher {
-                roster,
-                lookout,
-                sightings: vec![],
-                findings: vec![],
-                changed,
-                last: None,
-            });
+            let roster = Roster::new(&config);
+            all.push(Watcher { roster, lookout, sightings: vec![], findings: vec![], last: None });
             linked.push(id);
         }
         Ok(Self { all, linked, now: Millis(0), random: StdRng::seed_from_u64(seed) })
@@ -102,7 +93,7 @@ impl Watchers {
             let (node, port) = (node.clone(), PortAnswer::Refused);
             watcher.findings.push(Finding { node, port, link_answers: false });
             watcher.sightings.truncate(self.linked.len());
-            watcher.changed = self.now;
+            watcher.roster.stir(self.now);
         }
     }
 
@@ -133,7 +124,8 @@ impl Watchers {
             watcher.sightings.extend_from_slice(&said[watcher.sightings.len()..]);
             for (known, new) in watcher.sightings.iter_mut().zip(&said) {
                 if (all_hear || self.random.random_bool(0.5)) && known != new {
-                    (*known, watcher.changed) = (new.clone(), self.now);
+                    *known = new.clone();
+                    watcher.roster.stir(self.now);
                 }
             }
         }
@@ -143,7 +135,7 @@ impl Watchers {
 impl Watcher {
     /// Does what the tasks of a node do at a tick.
     fn tick(&mut self, linked: &[NodeId], now: Millis) {
-        if self.roster.rests(now, self.changed) && self.findings.is_empty() {
+        if self.roster.rests(now) && self.findings.is_empty() {
             return;
         }
         let (findings, seeds) = (&std::mem::take(&mut self.findings), &Seeds::default());
@@ -152,7 +144,8 @@ impl Watcher {
         let snapshot = self.roster.observe(now, inputs);
         if self.last.as_ref() != Some(&snapshot) {
             self.lookout.observe(&snapshot, true, now);
-            (self.last, self.changed) = (Some(snapshot), now);
+            self.last = Some(snapshot);
+            self.roster.stir(now);
         }
     }
 }

@@ -67,8 +67,6 @@ pub(super) struct GossipTask {
     /// Findings that the roster hasn't got yet.
     findings: Vec<Finding>,
     probe: Probe,
-    /// When an input of the roster or its snapshot has changed last.
-    changed: Millis,
 }
 
 /// Why a run of chitchat ended.
@@ -99,7 +97,6 @@ impl GossipTask {
             live: Live::default(),
             findings: Vec::new(),
             probe: Probe::new(wiring.config.detector.gossip_interval),
-            changed: Millis(0),
             roster,
             wiring,
         }
@@ -206,11 +203,11 @@ impl GossipTask {
             }
             let now = self.now();
             if !is_tick {
-                self.changed = now;
+                self.roster.stir(now);
             }
             // A death can't wait. That a lifeline was made can.
             let is_urgent = self.findings.iter().any(|finding| !finding.link_answers);
-            if !self.roster.rests(now, self.changed) || is_urgent {
+            if !self.roster.rests(now) || is_urgent {
                 self.publish(true);
                 self.say(handle, &mut said).await;
             }
@@ -254,7 +251,7 @@ impl GossipTask {
             true
         });
         if is_new {
-            self.changed = now;
+            self.roster.stir(now);
         }
     }
 

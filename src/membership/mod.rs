@@ -10,9 +10,9 @@
 //! - [`snapshot`]: its result.
 //! - [`roster`]: makes a snapshot from gossip and links. Pure, like its parts: [`stall`] (was this
 //!   process stalled?), [`liveness`] (which nodes are live), [`verdicts`] (which processes are
-//!   known to be gone), [`links`] (what this node reports of its links), [`view_tracker`] (which
-//!   nodes are in the view), [`quorum`] (whether this part of a cut cluster may serve), [`relay`]
-//!   (which nodes are reached through others).
+//!   known to be gone), [`reunion`] (when lost members count again), [`links`] (what this node
+//!   reports of its links), [`view_tracker`] (which nodes are in the view), [`quorum`] (whether
+//!   this part of a cut cluster may serve), [`relay`] (which nodes are reached through others).
 //! - [`seeds`]: the addresses of the seeds; [`probe`]: which addresses to try next; [`transport`]:
 //!   chitchat's socket; `live`: the nodes that chitchat calls live; `gossip`: the task.
 //! - [`lookout`]: turns a snapshot into what the cores get.
@@ -41,6 +41,7 @@ mod older;
 pub mod probe;
 pub mod quorum;
 pub mod relay;
+pub mod reunion;
 pub mod roster;
 pub mod seeds;
 pub mod snapshot;

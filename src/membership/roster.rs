@@ -10,6 +10,7 @@ use super::links::LinkReport;
 use super::liveness::{Liveness, Sighting};
 use super::quorum::Quorum;
 use super::relay::relays;
+use super::reunion::Reunion;
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, census};
 use super::stall::StallGuard;
@@ -18,7 +19,7 @@ use super::view_tracker::ViewTracker;
 use crate::config::Partition;
 use crate::ownership::view::{Candidate, NameHash, View};
 use crate::protocol::contact::{Finding, Target};
-use crate::protocol::ids::NodeId;
+use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::time::Millis;
 
 #[cfg(test)]
@@ -60,6 +61,13 @@ pub struct Inputs<'a> {
     pub healthy: bool,
 }
 
+/// The process that was lost at an address, and when.
+#[derive(Clone, Copy, Debug)]
+struct LostMember {
+    node: Incarnation,
+    at: Millis,
+}
+
 /// Remembers what the next snapshot needs of the past.
 #[derive(Debug)]
 pub struct Roster {
@@ -69,13 +77,16 @@ pub struct Roster {
     stall: StallGuard,
     liveness: Liveness,
     verdicts: Verdicts,
+    reunion: Reunion,
     links: LinkReport,
     tracker: ViewTracker,
     /// Only if `partition` is `majority`.
     quorum: Option<Quorum>,
-    lost: BTreeMap<SocketAddr, Millis>,
+    lost: BTreeMap<SocketAddr, LostMember>,
     /// When the last snapshot was made.
     observed: Millis,
+    /// When an input or the snapshot has changed last.
+    stirred: Millis,
 }
 
 impl Roster {
@@ -95,11 +106,13 @@ impl Roster {
             stall: StallGuard::new(round_ms),
             liveness: Liveness::new(millis(config.detector.hold)),
             verdicts: Verdicts::new(&config.detector),
+            reunion: Reunion::new(round_ms),
             links: LinkReport::default(),
             tracker: ViewTracker::new(config.id.incarnation),
             quorum: (config.partition == Partition::Majority).then(Quorum::default),
             lost: BTreeMap::new(),
             observed: Millis(0),
+            stirred: Millis(0),
         }
     }
 
@@ -108,10 +121,15 @@ impl Roster {
         &self.me
     }
 
-    /// Whether the next snapshot isn't due yet. `changed`: when an input or the snapshot has changed last.
-    pub fn rests(&mut self, now: Millis, changed: Millis) -> bool {
+    /// Notes that an input or the snapshot has changed.
+    pub fn stir(&mut self, now: Millis) {
+        self.stirred = now;
+    }
+
+    /// Whether the next snapshot isn't due yet.
+    pub fn rests(&mut self, now: Millis) -> bool {
         self.stall.observe(now);
-        let quiet_ms = now.since(changed.max(self.stall.deaf_until()));
+        let quiet_ms = now.since(self.stirred.max(self.stall.deaf_until()));
         let further = self.liveness.live().count().saturating_sub(PACED_FROM) as u64;
         let pace_ms = (further * PACE_MS_EACH).min(self.round_ms / 2);
         now.since(self.observed) < if quiet_ms >= ALERT_MS { REST_MS.max(pace_ms) } else { pace_ms }
@@ -207,7 +225,7 @@ impl Roster {
     fn members(&mut self, now: Millis, stalled: bool, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
         for dead in self.liveness.observe(now, stalled, inputs.sightings, &self.verdicts) {
             if dead.facts.state != MemberState::Leaving {
-                self.lost.insert(dead.address, now);
+                self.lost.insert(dead.address, LostMember { node: dead.id.incarnation, at: now });
             }
         }
         let others =
@@ -215,6 +233,9 @@ impl Roster {
         let mut members: Vec<Arc<LiveMember>> = others.cloned().collect();
         self.describe_me(now, inputs, &members);
         members.push(self.me.clone());
+        self.reunion.hold_back(now, &mut members, |member| {
+            self.lost.get(&member.address).is_some_and(|lost| lost.node == member.id.incarnation)
+        });
         members.sort_by(|one, other| one.id.cmp(&other.id));
         let census = Some(census(&members));
         if self.me.facts.census != census {
@@ -242,11 +263,13 @@ impl Roster {
     fn forget_lost(&mut self, now: Millis, members: &[Arc<LiveMember>]) {
         if !self.lost.is_empty() {
             let there: BTreeSet<SocketAddr> = members.iter().map(|member| member.address).collect();
-            self.lost
-                .retain(|address, at| now.since(*at) < LOST_FOR_MS && !there.contains(address));
+            self.lost.retain(|address, lost| {
+                now.since(lost.at) < LOST_FOR_MS && !there.contains(address)
+            });
         }
         while self.lost.len() > LOST_MAX {
-            let oldest = self.lost.iter().min_by_key(|(_, at)| **at).map(|(address, _)| *address);
+            let oldest =
+                self.lost.iter().min_by_key(|(_, lost)| lost.at).map(|(address, _)| *address);
             self.lost.remove(&oldest.unwrap_or(self.me.address));
         }
     }

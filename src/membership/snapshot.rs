@@ -44,6 +44,25 @@ pub(super) fn census(members: &[Arc<LiveMember>]) -> Census {
     Census::of(settled.map(|member| NameHash::of(&member.id.name)))
 }
 
+/// The members that a node knows, to be compared with those that another one knows.
+pub(super) struct Acquaintance {
+    names: BTreeSet<NameHash>,
+    census: Census,
+}
+
+impl Acquaintance {
+    pub(super) fn with(members: &[Arc<LiveMember>]) -> Self {
+        let names = members.iter().map(|member| NameHash::of(&member.id.name)).collect();
+        Self { names, census: census(members) }
+    }
+
+    /// Whether this member counts a further one, or is linked with it.
+    pub(super) fn is_exceeded_by(&self, member: &LiveMember) -> bool {
+        member.facts.census.is_some_and(|theirs| theirs.exceeds(self.census))
+            || member.facts.links.iter().any(|link| !self.names.contains(link))
+    }
+}
+
 /// The cluster as membership sees it at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot {
@@ -114,13 +133,8 @@ impl Snapshot {
         if self.me().is_none_or(|me| me.facts.state != MemberState::Joining) {
             return false;
         }
-        let known: BTreeSet<NameHash> =
-            self.members.iter().map(|member| NameHash::of(&member.id.name)).collect();
-        let census = census(&self.members);
-        self.members.iter().any(|member| {
-            member.facts.census.is_some_and(|theirs| theirs.exceeds(census))
-                || member.facts.links.iter().any(|link| !known.contains(link))
-        })
+        let known = Acquaintance::with(&self.members);
+        self.members.iter().any(|member| known.is_exceeded_by(member))
     }
 
     /// How many nodes are to hold each slot: the least number that a live member is set to. Joining members don't

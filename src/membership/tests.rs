@@ -302,6 +302,26 @@ async fn a_partition_heals() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_was_cut_off_finds_all_others_at_the_same_moment() {
+    // Whom it finds first depends on how the rounds of the nodes lie to each other, and to the end of the cut.
+    for apart_ms in (5..100).step_by(4) {
+        let mut mesh = Mesh::default();
+        for name in "abc".chars() {
+            mesh.start(name, "abc");
+            sleep(Duration::from_millis(apart_ms)).await;
+        }
+        mesh.all_see("abc").await;
+        sleep(Duration::from_secs(3)).await;
+        "ab".chars().for_each(|other| mesh.cut('c', other));
+        mesh.sees('c', |s| members(s) == "c").await;
+        sleep(Duration::from_millis(2_000 + 7 * apart_ms)).await;
+        mesh.heal();
+        mesh.sees('c', |s| s.members.len() > 1).await;
+        assert_eq!(members(&mesh.now('c')), "abc", "rounds {apart_ms} ms apart");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn with_majority_only_the_greater_part_may_serve() {
     let mut mesh = Mesh::default();
     let start = |mesh: &mut Mesh, name: char| {

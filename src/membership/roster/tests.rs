@@ -1,6 +1,7 @@
 //! Tests of the roster: which members it finds and loses, and which addresses it tries again.
 use super::*;
 use crate::membership::Lookout;
+use crate::membership::reunion::WAIT_ROUNDS;
 use crate::membership::stall::TICK_MS;
 use crate::membership::tests::live_member;
 use crate::ownership::serving::{Degraded, Serving, ServingGate};
@@ -135,6 +136,41 @@ fn a_new_link_of_a_node_taken_for_dead_brings_it_back() {
     assert_eq!(desk.runs_for(3_000).view.len(), 3, "as stable as anybody who was away");
 }
 
+/// `a` has lost `b` and `c`, and gossip has found `b` again. Returns the sighting of `c` as well.
+fn desk_after_a_cut() -> (Desk, Sighting) {
+    let mut desk = desk();
+    desk.runs_for(1_000);
+    let mut cut_off = std::mem::take(&mut desk.sightings);
+    assert_eq!(desk.runs_for(1_000).members.len(), 1);
+    desk.sightings.push(cut_off.remove(0));
+    (desk, cut_off.remove(0))
+}
+
+#[test]
+fn a_member_that_is_back_waits_for_the_one_that_it_is_linked_with() {
+    let (mut desk, later) = desk_after_a_cut();
+    desk.sightings.push(sighting("new", 4));
+    assert_eq!(desk.runs_for(300).members.len(), 1);
+    desk.sightings.push(later);
+    assert_eq!(desk.after(TICK_MS).members.len(), 4);
+}
+
+#[test]
+fn a_member_that_is_back_waits_some_rounds_at_most() {
+    let (mut desk, _) = desk_after_a_cut();
+    let round_ms = desk.after(0).round_ms;
+    assert_eq!(desk.runs_for(WAIT_ROUNDS * round_ms - TICK_MS).members.len(), 1);
+    assert_eq!(desk.after(TICK_MS).members.len(), 2);
+    assert_eq!(desk.runs_for(3_000).members.len(), 2);
+}
+
+#[test]
+fn a_member_that_was_started_again_waits_for_nobody() {
+    let (mut desk, _) = desk_after_a_cut();
+    Arc::make_mut(&mut desk.sightings[0].member).id.incarnation = Incarnation(7);
+    assert_eq!(desk.after(TICK_MS).members.len(), 2);
+}
+
 #[test]
 fn a_process_that_was_stopped_believes_nothing_of_doors() {
     let mut desk = desk();
@@ -225,11 +261,11 @@ fn lost_addresses_are_bounded() {
 #[test]
 fn snapshots_are_made_at_each_tick_after_news_and_after_a_stall_and_else_rarely() {
     let mut desk = desk();
-    let made_in_a_second = |desk: &mut Desk, changed: Millis| {
+    let made_in_a_second = |desk: &mut Desk| {
         let mut made = 0;
         for _ in 0..1_000 / TICK_MS {
             desk.now = desk.now + TICK_MS;
-            if !desk.roster.rests(desk.now, changed) {
+            if !desk.roster.rests(desk.now) {
                 desk.after(0);
                 made += 1;
             }
@@ -237,11 +273,11 @@ fn snapshots_are_made_at_each_tick_after_news_and_after_a_stall_and_else_rarely(
         made
     };
     desk.runs_for(ALERT_MS);
-    assert_eq!(made_in_a_second(&mut desk, Millis(0)), 1_000 / REST_MS);
-    let news = desk.now;
-    assert_eq!(made_in_a_second(&mut desk, news), 1_000 / TICK_MS);
+    assert_eq!(made_in_a_second(&mut desk), 1_000 / REST_MS);
+    desk.roster.stir(desk.now);
+    assert_eq!(made_in_a_second(&mut desk), 1_000 / TICK_MS);
     desk.now = desk.now + 10_000;
-    assert_eq!(made_in_a_second(&mut desk, Millis(0)), 1_000 / TICK_MS);
+    assert_eq!(made_in_a_second(&mut desk), 1_000 / TICK_MS);
 }
 
 #[test]
@@ -250,5 +286,6 @@ fn among_many_members_news_waits_for_half_a_round() {
     desk.sightings = (2..100).map(|number| sighting(&format!("n{number}"), number)).collect();
     desk.after(0);
     let news = desk.now;
-    assert!(desk.roster.rests(news + 49, news) && !desk.roster.rests(news + 50, news));
+    desk.roster.stir(news);
+    assert!(desk.roster.rests(news + 49) && !desk.roster.rests(news + 50));
 }
