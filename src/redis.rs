@@ -83,7 +83,8 @@ impl RedisDoor {
     pub fn new(parts: RedisParts, registry: &mut Registry) -> Self {
         parts.bus.set_matcher(BusSpace::Redis, glob::fits);
         let (counts, unknown) = (CommandCounts::default(), UnknownCommands::new(registry));
-        let scripts = Scripts::new(parts.store.clone(), parts.bus.clone(), parts.wall);
+        let scripts =
+            Scripts::new(parts.store.clone(), parts.bus.clone(), parts.wall, parts.memory.clone());
         Self { parts, opened: Instant::now(), counts, unknown, scripts }
     }
 }

@@ -9,7 +9,7 @@ use crate::bus::{Bus, BusDelivery, BusSpace, BusSubscriber, BusTopic, CutOff, To
 use crate::ports::WireError;
 
 /// Subscriptions of one connection. SignalR has one for each of its clients, users and groups.
-const SUBSCRIPTIONS_MAX: usize = 1 << 20;
+const SUBSCRIPTIONS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 /// The list of messages keeps room for so many between two batches.
 const DELIVERIES_KEPT: usize = 64;
 
@@ -179,4 +179,26 @@ impl RedisSubscriptions {
 /// The client has missed messages, and learns it by the end of its connection.
 fn closing(why: CutOff) -> WireError {
     WireError::Refused { reason: "slow_subscriber", detail: why.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::Memory;
+
+    #[tokio::test]
+    async fn a_connection_has_only_so_many_subscriptions() {
+        let (bus, mut all) = (Bus::alone(Memory::default()), RedisSubscriptions::default());
+        for number in 0..SUBSCRIPTIONS_MAX {
+            all.add(&bus, TopicFamily::Channels.topic(&number.to_le_bytes())).expect("room");
+        }
+        let (first, mut out) = (0_usize.to_le_bytes(), BytesMut::new());
+        all.begin(&bus, TopicFamily::Sharded, &[b"x", b"y"], RespVersion::Two, &mut out);
+        let refusal =
+            format!("-ERR a connection may have at most {SUBSCRIPTIONS_MAX} subscriptions\r\n");
+        assert_eq!(out, refusal);
+        assert!(all.add(&bus, TopicFamily::Channels.topic(&first)).is_ok(), "it has this one");
+        all.end(TopicFamily::Channels, &[&first], RespVersion::Two, &mut out);
+        assert!(all.add(&bus, TopicFamily::Sharded.topic(b"x")).is_ok());
+    }
 }

@@ -25,9 +25,11 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use super::errors::NO_MEMORY;
 use super::resp::{Resp, integer};
-use super::values::ValueOverlay;
+use super::values::{ValueOverlay, WatchedKeys};
 use crate::bus::Bus;
+use crate::memory::{Memory, MemoryPart, Meter};
 use crate::ports::PortRights;
 use crate::protocol::time::WallClock;
 use crate::protocol::value::{KeySpace, ValueKey};
@@ -47,6 +49,8 @@ pub const SCRIPT_KEYS_MAX: usize = 1000;
 const SURPRISES_MAX: usize = 32;
 /// For this long a script is tried again: longer than a slot needs to get a new owner.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// A script that holds no more bytes always runs: it may release a lock.
+const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 
 /// The client that sends a script.
 #[derive(Clone, Copy)]
@@ -59,8 +63,8 @@ pub struct ScriptCaller {
 
 /// What a command about scripts comes to.
 pub struct ScriptAnswer {
-    /// The reply to the client.
-    pub reply: Resp,
+    /// The reply to the client; `None` if the script has used a watched key that has changed, and so doesn't count.
+    pub reply: Option<Resp>,
     /// The name of a command that the script has called, and that isn't served.
     pub unknown: Option<String>,
 }
@@ -71,6 +75,7 @@ pub struct Scripts {
     store: Store,
     bus: Bus,
     wall: WallClock,
+    memory: Memory,
     texts: Mutex<ScriptTexts>,
     turns: KeyTurns,
     threads: Arc<Semaphore>,
@@ -78,17 +83,23 @@ pub struct Scripts {
 
 impl Scripts {
     /// Scripts that work on `store` and publish to `bus`.
-    pub fn new(store: Store, bus: Bus, wall: WallClock) -> Self {
+    pub fn new(store: Store, bus: Bus, wall: WallClock, memory: Memory) -> Self {
         let (turns, threads) = (KeyTurns::new(store.clone()), Semaphore::new(RUNNING_MAX).into());
-        Self { store, bus, wall, texts: Mutex::default(), turns, threads }
+        Self { store, bus, wall, memory, texts: Mutex::default(), turns, threads }
     }
 
-    /// Answers `EVAL`, `EVALSHA`, their forms with `_RO`, and `SCRIPT`. The number of `words` was checked.
-    pub async fn run(&self, words: &[&[u8]], caller: ScriptCaller) -> ScriptAnswer {
+    /// Answers `EVAL`, `EVALSHA`, their forms with `_RO`, and `SCRIPT`. The number of `words` was checked. Keys that the
+    /// script writes are taken out of `watched`.
+    pub async fn run(
+        &self,
+        words: &[&[u8]],
+        caller: ScriptCaller,
+        watched: &mut WatchedKeys,
+    ) -> ScriptAnswer {
         let name = words[0].to_ascii_lowercase();
         let answer = match &name[..] {
             b"script" => self.manage(&words[1..]).await.map(ScriptAnswer::from),
-            _ => self.evaluate(&name, &words[1..], caller).await,
+            _ => self.evaluate(&name, &words[1..], caller, watched).await,
         };
         answer.unwrap_or_else(ScriptAnswer::from)
     }
@@ -117,6 +128,7 @@ impl Scripts {
         name: &[u8],
         words: &[&[u8]],
         caller: ScriptCaller,
+        watched: &mut WatchedKeys,
     ) -> Result<ScriptAnswer, Resp> {
         let (keys, arguments) = words[2..].split_at(key_count(words[1], words.len() - 2)?);
         let text = if name.starts_with(b"evalsha") {
@@ -129,7 +141,8 @@ impl Scripts {
         let keys = keys.iter().map(key).collect::<Result<_, _>>().map_err(StoreError::from)?;
         let arguments = arguments.iter().map(|it| Bytes::copy_from_slice(it)).collect();
         let may_write = !name.ends_with(b"_ro");
-        self.carry_out(ScriptCall { text, keys, arguments, caller, may_write }.into()).await
+        self.carry_out(ScriptCall { text, keys, arguments, caller, may_write }.into(), watched)
+            .await
     }
 
     /// Keeps a script, if it is one.
@@ -143,25 +156,32 @@ impl Scripts {
         Ok(text)
     }
 
-    async fn carry_out(&self, call: Arc<ScriptCall>) -> Result<ScriptAnswer, Resp> {
+    async fn carry_out(
+        &self,
+        call: Arc<ScriptCall>,
+        watched: &mut WatchedKeys,
+    ) -> Result<ScriptAnswer, Resp> {
         let deadline = Instant::now() + PATIENCE;
         let mut turn = self.turns.take(call.keys.first(), deadline).await?;
-        let done = self.until_committed(&call, &mut turn, deadline).await;
+        let done = self.until_committed(&call, watched, &mut turn, deadline).await;
         turn.end().await;
-        let (trial, reply) = done?;
+        let Some((trial, reply)) = done? else {
+            return Ok(ScriptAnswer { reply: None, unknown: None });
+        };
         for message in &trial.messages {
             self.bus.room().await;
             self.bus.publish(message.space, &message.name, &message.payload)?;
         }
-        Ok(ScriptAnswer { reply, unknown: trial.unknown })
+        Ok(ScriptAnswer { reply: Some(reply), unknown: trial.unknown })
     }
 
     async fn until_committed(
         &self,
         call: &Arc<ScriptCall>,
+        watched: &mut WatchedKeys,
         turn: &mut KeyTurn<'_>,
         deadline: Instant,
-    ) -> Result<(ScriptTrial, Resp), Resp> {
+    ) -> Result<Option<(ScriptTrial, Resp)>, Resp> {
         while Instant::now() < deadline {
             let mut values = ValueOverlay::default();
             let (loaded, is_free) =
@@ -169,8 +189,16 @@ impl Scripts {
             loaded?;
             if is_free {
                 let (mut trial, reply) = self.try_on(call, values).await?;
-                if std::mem::take(&mut trial.values).commit(&self.store).await? {
-                    return Ok((trial, reply));
+                if trial.values.contradicts(watched) {
+                    return Ok(None);
+                }
+                trial.meter = count_held(&self.memory, trial.bytes())?;
+                let values = std::mem::take(&mut trial.values);
+                let written: Vec<_> =
+                    values.written().filter(|key| watched.contains_key(key)).cloned().collect();
+                if values.commit(&self.store).await? {
+                    written.iter().for_each(|key| _ = watched.remove(key));
+                    return Ok(Some((trial, reply)));
                 }
             }
             turn.claim(deadline).await;
@@ -185,6 +213,7 @@ impl Scripts {
         mut values: ValueOverlay,
     ) -> Result<(ScriptTrial, Resp), Resp> {
         for _ in 0..=SURPRISES_MAX {
+            let _waiting = count_held(&self.memory, values.bytes())?;
             let mut trial =
                 ScriptTrial::new(call.clone(), values.clone(), self.bus.clone(), self.wall);
             let (trial, reply) = self
@@ -219,8 +248,22 @@ impl Scripts {
 
 impl From<Resp> for ScriptAnswer {
     fn from(reply: Resp) -> Self {
-        Self { reply, unknown: None }
+        Self { reply: Some(reply), unknown: None }
     }
+}
+
+/// Counts bytes that a script holds while it waits. It is refused only if others have used up the room, so that a script
+/// can work on the longest value on a small node, too.
+fn count_held(memory: &Memory, bytes: usize) -> Result<Option<Meter>, Resp> {
+    if bytes <= UNCOUNTED_BYTES_MAX {
+        return Ok(None);
+    }
+    let mut meter = memory.meter(MemoryPart::Messages);
+    if !meter.try_add(UNCOUNTED_BYTES_MAX) {
+        return Err(NO_MEMORY);
+    }
+    meter.add(bytes - UNCOUNTED_BYTES_MAX);
+    Ok(Some(meter))
 }
 
 fn is_flush_mode(words: &[&[u8]]) -> bool {

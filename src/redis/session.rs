@@ -13,7 +13,7 @@ use super::refusals::RefusalPace;
 use super::resp::{Resp, RespLimits, RespVersion};
 use super::script::{ScriptAnswer, ScriptCaller};
 use super::transaction::{self, RedisTransaction};
-use super::values::{ValueCall, ValuePlan, run_plans};
+use super::values::{ValueCall, ValuePlan, WatchedKeys, run_plans};
 use crate::bus::BusSpace;
 use crate::ports::{PortRights, PortSeat, WireError};
 
@@ -179,7 +179,9 @@ impl RedisSession {
                 self.door.parts.bus.room().await;
                 Ok(self.publish(space, words))
             }
-            CommandKind::Script => self.run_script(words).await,
+            CommandKind::Script => {
+                Ok(self.run_script(words, &mut WatchedKeys::new()).await.unwrap_or(Resp::Nil))
+            }
             _ => Err(transaction::NOT_INSIDE),
         };
         answer.unwrap_or_else(|error| error)
@@ -197,13 +199,19 @@ impl RedisSession {
         }
     }
 
-    async fn run_script(&mut self, words: &[&[u8]]) -> Result<Resp, Resp> {
-        let caller = ScriptCaller { database: self.database, rights: self.rights.ok_or(NO_LOGIN)? };
-        let ScriptAnswer { reply, unknown } = self.door.scripts.run(words, caller).await;
+    /// The reply; `None` if the script has used a watched key that has changed.
+    pub(super) async fn run_script(
+        &mut self,
+        words: &[&[u8]],
+        watched: &mut WatchedKeys,
+    ) -> Option<Resp> {
+        let Some(rights) = self.rights else { return Some(NO_LOGIN) };
+        let caller = ScriptCaller { database: self.database, rights };
+        let ScriptAnswer { reply, unknown } = self.door.scripts.run(words, caller, watched).await;
         if let Some(name) = unknown {
             self.note_unknown(&name);
         }
-        Ok(reply)
+        reply
     }
 
     fn publish(&self, space: BusSpace, words: &[&[u8]]) -> Resp {

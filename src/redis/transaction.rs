@@ -1,23 +1,18 @@
-//! `MULTI`, `EXEC` and `WATCH`. The commands on values run together, and the messages of a transaction go out after
-//! them. A command that looks at all keys, or a script, parts a transaction in two.
-use std::collections::BTreeMap;
-
-use tokio::task::coop::consume_budget;
+//! `MULTI`, `EXEC` and `WATCH`: keeps the commands and the watched keys of a transaction. `exec` runs it.
+mod exec;
 
 use super::commands::{CommandKind, RedisCommand};
-use super::errors::{ANSWER_BYTES_MAX, NO_MEMORY, long_answer};
+use super::errors::NO_MEMORY;
 use super::resp::{Resp, Words};
 use super::session::RedisSession;
-use super::values::{PlanAnswers, ValueCall, ValuePlan, database, read_keys, run_plans};
+use super::values::{WatchedKeys, read_keys};
 use crate::memory::{Memory, MemoryPart, Meter};
-use crate::protocol::value::{KeySpace, ValueGuard, ValueKey, ValueVersion};
+use crate::protocol::value::{KeySpace, ValueKey};
 
 /// Bytes of the commands in one transaction, and of the keys that one connection watches.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Bytes counted for each of their words, beside its length.
 const WORD_BYTES: usize = 64;
-/// An answer of so many bytes is always given: it may tell what a write has done.
-const SHORT_ANSWER_BYTES: usize = 256;
 
 pub(super) const NOT_INSIDE: Resp =
     Resp::fixed_error("ERR Command not allowed inside a transaction");
@@ -41,7 +36,7 @@ pub(super) struct RedisTransaction {
     queued: Option<Vec<QueuedCommand>>,
     /// Whether a command was refused, so that the transaction must not run.
     is_spoiled: bool,
-    watched: BTreeMap<ValueKey, ValueVersion>,
+    watched: WatchedKeys,
     /// Counts the commands and the keys.
     meter: Option<Meter>,
 }
@@ -60,6 +55,12 @@ impl QueuedCommand {
     /// Whether it reaches values without a plan.
     fn parts_transaction(&self) -> bool {
         matches!(self.command.kind, CommandKind::Survey(_) | CommandKind::Script)
+    }
+
+    /// Whether it may leave something behind that other clients notice.
+    fn acts(&self) -> bool {
+        self.parts_transaction()
+            || matches!(self.command.kind, CommandKind::Write(_) | CommandKind::Publish(_))
     }
 }
 
@@ -175,75 +176,5 @@ async fn exec(session: &mut RedisSession) -> Result<Resp, Resp> {
             "EXECABORT Transaction discarded because of previous errors.",
         ));
     }
-    let queued = queued.unwrap_or_default();
-    let mut guards: Vec<_> =
-        watched.into_iter().map(|(key, version)| ValueGuard { key, version }).collect();
-    let (mut answers, mut rest) = (ExecAnswers::default(), &queued[..]);
-    while !rest.is_empty() || !guards.is_empty() {
-        let parting = rest.iter().position(QueuedCommand::parts_transaction);
-        let part;
-        (part, rest) = rest.split_at(parting.map_or(rest.len(), |at| at + 1));
-        if !run_part(session, part, &std::mem::take(&mut guards), &mut answers).await? {
-            return Ok(Resp::NilArray);
-        }
-    }
-    Ok(Resp::Array(answers.answers))
-}
-
-/// The answers to the commands of a transaction. Once they are too large, errors take the place of the long ones.
-#[derive(Default)]
-struct ExecAnswers {
-    answers: Vec<Resp>,
-    bytes: usize,
-}
-
-impl ExecAnswers {
-    fn push(&mut self, answer: Resp) {
-        let bytes = answer.bytes();
-        self.bytes += bytes;
-        let fits = self.bytes <= ANSWER_BYTES_MAX || bytes <= SHORT_ANSWER_BYTES;
-        self.answers.push(if fits { answer } else { long_answer() });
-    }
-}
-
-/// Runs the commands on values, and then the others. Returns `false` if a guard didn't hold.
-async fn run_part(
-    session: &mut RedisSession,
-    part: &[QueuedCommand],
-    guards: &[ValueGuard],
-    answers: &mut ExecAnswers,
-) -> Result<bool, Resp> {
-    let plans = plans(session, part);
-    let ran = run_plans(&session.door.parts.store, &plans, guards).await?;
-    let Some(PlanAnswers { answers: planned, failure }) = ran else { return Ok(false) };
-    let mut planned = planned.into_iter();
-    for queued in part {
-        consume_budget().await;
-        answers.push(match (queued.command.kind, &failure) {
-            (CommandKind::Read(_) | CommandKind::Write(_), _) => {
-                planned.next().unwrap_or(Resp::Nil)
-            }
-            // The message may announce a write that has failed.
-            (CommandKind::Publish(_), Some(_)) => Resp::fixed_error(
-                "ERR not published, because a command of the transaction has failed",
-            ),
-            _ => session.answer(queued.command, &queued.words()).await,
-        });
-    }
-    Ok(true)
-}
-
-/// A plan for each command on values.
-fn plans(session: &RedisSession, part: &[QueuedCommand]) -> Vec<ValuePlan> {
-    let (mut call, mut plans) = (session.call(&[]), Vec::new());
-    for queued in part {
-        let words = queued.words();
-        if let CommandKind::Read(plan) | CommandKind::Write(plan) = queued.command.kind {
-            plans
-                .push(plan(&ValueCall { words: &words, ..call }).unwrap_or_else(ValuePlan::failed));
-        } else if queued.command.name == "select" {
-            call.database = database(words[1]).unwrap_or(call.database);
-        }
-    }
-    plans
+    Ok(exec::run_queued(session, &queued.unwrap_or_default(), watched).await)
 }

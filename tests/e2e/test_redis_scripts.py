@@ -1,5 +1,6 @@
 """Scripts in Lua: the same replies as from Redis, and one step at a time across nodes."""
 
+import asyncio
 import contextlib
 import hashlib
 from concurrent.futures import ThreadPoolExecutor
@@ -78,6 +79,31 @@ COMMANDS = [
     ["EVAL", "return redis.call('incr', KEYS[1])", 1, "{t}b"],
     ["GET", "{t}b"],
     ["EXEC"],
+    # A key that the transaction itself has written hasn't changed for its watch.
+    *(
+        command
+        for first in (["WATCH", "{t}b", "elsewhere"], ["UNWATCH"])
+        for command in (
+            first,
+            ["MULTI"],
+            ["SET", "elsewhere", 1],
+            ["SCRIPT", "LOAD", ONE],
+            ["EVALSHA", HASH, 0],
+            ["EVAL", "redis.call('incr', 'elsewhere') return redis.call('incr', KEYS[1])", 1, "{t}b"],
+            ["EVALSHA", "0" * 40, 0],
+            ["PING"],
+            ["SELECT", 4],
+            ["EVAL", "return redis.call('get', KEYS[1])", 1, "{t}b"],
+            ["SELECT", 3],
+            ["MGET", "elsewhere", "{t}b"],
+            ["EXEC"],
+        )
+    ),
+    ["WATCH", "elsewhere"],
+    ["MULTI"],
+    ["FLUSHDB"],
+    ["INCR", "elsewhere"],
+    ["EXEC"],
 ]
 
 
@@ -123,6 +149,36 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
         clients[1].publish("counted", "end")
         assert listener.get_message(timeout=30)["data"] == b"end"
         assert clients[2].get("{hot}up") == b"90"
+
+
+@pytest.mark.parametrize("before", [[], [["INCR", "tries"]]], ids=["first", "after a write"])
+async def test_a_watched_key_guards_the_script_of_a_transaction(before: list) -> None:
+    put = "redis.call('publish', 'put', ARGV[1]) return redis.call('set', KEYS[1], ARGV[1])"
+
+    async def count(port: int) -> None:
+        with contextlib.closing(await RedisClient.connect(port)) as client:
+            for _ in range(10):
+                done = None
+                while not done or done[-1] != "OK":
+                    assert done is None or (before and "changed a watched key" in done[-1].text), done
+                    _, seen = await client.pipeline([["WATCH", "n"], ["GET", "n"]])
+                    script = ["EVAL", put, 1, "n", int(seen or 0) + 1]
+                    done = (await client.pipeline([["MULTI"], *before, script, ["EXEC"]]))[-1]
+
+    async with redis_cluster(2) as c:
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as listener:
+            await listener("SUBSCRIBE", "put")
+            await asyncio.gather(*(count(node.redis_port) for node in [*c, *c]))
+            assert sorted([int((await listener.next())[2]) for _ in range(40)]) == list(range(1, 41))
+
+
+async def test_a_script_reads_no_more_at_once_than_a_client() -> None:
+    values = "return #redis.call('mget', unpack(KEYS))"
+    async with redis_cluster(1) as c:
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
+            assert await client("SET", "k", b"v" * (3 << 20)) == "OK"
+            assert await client("EVAL", values, 2, "k", "k") == 2
+            assert "the answer would have more than" in (await client("EVAL", values, 11, *["k"] * 11)).text
 
 
 async def test_a_script_has_the_rights_of_its_key() -> None:

@@ -4,7 +4,6 @@ use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::memory::Memory;
 use crate::protocol::time;
 
 fn trial(source: &str, arguments: &[&str]) -> ScriptTrial {
@@ -27,6 +26,16 @@ fn assert_fails(result: Result<Resp, Resp>, words: &str, source: &str) {
     let (Ok(reply) | Err(reply)) = result;
     let fits = matches!(&reply, Resp::Error(text) if text.contains(words));
     assert!(fits, "{source}: {:.200}, not {words}", format!("{reply:?}"));
+}
+
+#[test]
+fn a_large_script_is_refused_only_while_others_hold_the_room() {
+    let memory = Memory::new(64 << 20);
+    let first = count_held(&memory, 10 << 20).expect("it is alone");
+    assert_eq!(count_held(&memory, 1 << 20).err(), Some(NO_MEMORY));
+    assert!(count_held(&memory, UNCOUNTED_BYTES_MAX).is_ok());
+    drop(first);
+    assert!(count_held(&memory, 1 << 20).is_ok());
 }
 
 #[test]

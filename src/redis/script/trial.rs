@@ -7,9 +7,11 @@ use bytes::Bytes;
 use super::ScriptCaller;
 use super::texts::ScriptText;
 use crate::bus::{Bus, BusError, BusSpace, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::memory::Meter;
 use crate::protocol::time::WallClock;
 use crate::protocol::value::ValueKey;
 use crate::redis::commands::{self, CommandKind, NoCommand};
+use crate::redis::errors::{ANSWER_BYTES_MAX, long_answer};
 use crate::redis::resp::Resp;
 use crate::redis::values::{ValueCall, ValueOverlay, ValuePlan};
 
@@ -40,6 +42,8 @@ pub(super) struct ScriptTrial {
     pub(super) values: ValueOverlay,
     pub(super) messages: Vec<HeldMessage>,
     held_bytes: usize,
+    /// Counts its bytes while its changes are made and its messages go out.
+    pub(super) meter: Option<Meter>,
     /// Keys that it needs, and that weren't read. If there are any, the run is worthless.
     pub(super) lacking: Vec<ValueKey>,
     /// A command that it has called, and that isn't served.
@@ -57,7 +61,23 @@ impl ScriptTrial {
         wall: WallClock,
     ) -> Self {
         let (messages, lacking) = (Vec::new(), Vec::new());
-        Self { call, values, messages, held_bytes: 0, lacking, unknown: None, bus, now: wall() }
+        Self {
+            call,
+            values,
+            messages,
+            held_bytes: 0,
+            meter: None,
+            lacking,
+            unknown: None,
+            bus,
+            now: wall(),
+        }
+    }
+
+    /// Roughly the bytes of its values and messages.
+    pub(super) fn bytes(&self) -> usize {
+        let bytes = |it: &HeldMessage| it.name.len() + it.payload.len() + MESSAGE_BYTES;
+        self.values.bytes() + self.messages.iter().map(bytes).sum::<usize>()
     }
 
     /// Carries out a command of the script. There is at least one word.
@@ -105,7 +125,8 @@ impl ScriptTrial {
         let reply = plan.run_on(&mut self.values);
         let written = plan.keys().filter(|_| writes).filter_map(|key| self.values.value(key));
         self.held_bytes += written.map(|value| value.bytes.len()).sum::<usize>();
-        reply
+        // Lua would copy all of it in one instruction.
+        if reply.bytes() > ANSWER_BYTES_MAX { long_answer() } else { reply }
     }
 
     /// The count leaves out subscribers of patterns: only a message that goes out is compared with them.

@@ -113,10 +113,24 @@ pub(in crate::redis) fn outcome_of_read(state: ValueState) -> StepOutcome {
     StepOutcome { end: StepEnd::Done(0), before: state.value }
 }
 
-/// An error of a command that has written to other slots.
+/// An error of a command that has written to other slots. It begins with `ERR`, because libraries repeat a command after
+/// `TRYAGAIN`.
 pub(super) fn in_part(error: Resp) -> Resp {
-    match error {
-        Resp::Error(text) => Resp::error(format!("{text} (keys of other slots were written)")),
-        other => other,
+    let Resp::Error(text) = &error else { return error };
+    let cause = text.strip_prefix("ERR ").unwrap_or(text);
+    Resp::error(format!("ERR {cause} (keys of other slots were written)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::StoreError;
+
+    #[test]
+    fn no_library_repeats_a_command_that_was_written_in_part() {
+        for error in [StoreError::Busy, StoreError::NoMemory, StoreError::Unknown] {
+            let Resp::Error(text) = in_part(error.into()) else { panic!("an error stays one") };
+            assert!(text.starts_with("ERR ") && !text.starts_with("ERR ERR"), "{text}");
+        }
     }
 }

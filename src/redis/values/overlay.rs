@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::commit::{commit, in_part, read_keys};
 use crate::protocol::value::{
     Lifespan, STEP_BYTES, StepOutcome, StoredValue, ValueEdit, ValueGuard, ValueKey, ValueState,
-    ValueStep,
+    ValueStep, ValueVersion,
 };
 use crate::redis::resp::Resp;
 use crate::store::Store;
@@ -23,6 +23,9 @@ const CONTENDED_MAX: Duration = Duration::from_secs(5);
 const EAGER_TRIES: u32 = 2;
 /// The longest of these pauses.
 const PAUSE_MS_MAX: u32 = 16;
+
+/// The keys that a client watches, with the versions that they had then.
+pub type WatchedKeys = BTreeMap<ValueKey, ValueVersion>;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -80,6 +83,24 @@ impl ValueOverlay {
     /// Whether a key was read in the version that a guard wants.
     pub(super) fn satisfies(&self, guard: &ValueGuard) -> bool {
         self.keys.get(&guard.key).is_some_and(|key| key.state.version == guard.version)
+    }
+
+    /// Whether one of these keys was read in another version.
+    pub fn contradicts(&self, watched: &WatchedKeys) -> bool {
+        let differs = |(key, read): (_, &OverlaidKey)| {
+            watched.get(key).is_some_and(|it| *it != read.state.version)
+        };
+        self.keys.iter().any(differs)
+    }
+
+    /// The keys that were changed.
+    pub fn written(&self) -> impl Iterator<Item = &ValueKey> {
+        self.keys.iter().filter(|(_, it)| it.written.is_some()).map(|(key, _)| key)
+    }
+
+    /// Roughly the bytes of its keys and values.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Runs a step. A key that was not read counts as one that never had a value.
