@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 import aiohttp
 import pytest
 from harness import API_KEY, Node, Raw, cluster, eventually, token
+from harness.redis import RedisClient, redis_cluster
 from playwright.async_api import Page, async_playwright, expect
 from test_browser import FLAGS
 
@@ -166,3 +167,16 @@ async def test_users_and_channels_are_found_and_acts_ask_first() -> None:
         await page.get_by_role("link", name="Top").click()
         await eventually(counted, 8, "the room is among the busiest channels", 0.2)
         await shoot(page, "top")
+
+
+async def test_processes_are_counted_and_listed() -> None:
+    # The name of a client has no spaces.
+    name = ODD.replace(" ", "/")
+    async with redis_cluster(2) as c, opened(c[0]) as page:
+        with contextlib.closing(await RedisClient.connect(c[1].redis_port)) as client:
+            await client.pipeline([["CLIENT", "SETNAME", name], ["CLIENT", "SETINFO", "LIB-NAME", "shop"], ["PING"]])
+            await expect(page.locator("#nodes article").nth(1)).to_contain_text("1 by redis")
+            await page.get_by_role("link", name="Top").click()
+            card = page.locator("#lists section", has_text="Busiest processes")
+            for words in (f"{name} on n2", "3 commands", "redis, shop"):
+                await expect(card).to_contain_text(words)

@@ -20,8 +20,8 @@ async def cluster_on_hosts(**options):
 
 
 @contextlib.asynccontextmanager
-async def cluster_of(machines, before=lambda c, machines: None):
-    async with cluster(0) as c:
+async def cluster_of(machines, before=lambda c, machines: None, **options):
+    async with cluster(0, **options) as c:
         for host in machines:
             c.node(host.name, host=host.address, prefix=host.prefix)
         before(c, machines)
@@ -116,6 +116,22 @@ async def test_an_owner_that_others_replaced_shows_nothing_of_the_past(way):
         for users in reads.users(gone_on):
             assert users == {"alice"}
         assert reads.histories(mended) and reads.users(mended), "it answers again"
+
+
+async def test_with_majority_a_lock_has_one_holder_while_a_host_is_cut_off():
+    # The smaller part would have enough nodes for all copies.
+    async with cluster_on_hosts(args=("--set", "partition=majority", "--set", "copies=1")) as (c, machines):
+        lock = {"key": "lock", "if_absent": True}
+        machines[2].cut_peers()
+        await unready(c[2])
+
+        async def take(node):
+            return (await node.post("value_set", value=node.name, **lock)).get("result")
+
+        await eventually(lambda: take(c[0]), 15, "the greater part serves")
+        assert await eventually(lambda: take(c[1]), 15) == {"done": False}
+        assert await take(c[2]) is None
+        assert (await c[1].call("value_get", key="lock"))["value"] == c[0].name
 
 
 def block_tcp_of_peers(c, machines):

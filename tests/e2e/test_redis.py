@@ -257,6 +257,34 @@ async def test_commands_that_read_before_they_write_lose_no_update():
         assert await (await connect(c[0]))("MGET", "x", "y", "z", "beside") == [b"40", b"40", b"80", b"80"]
 
 
+async def test_a_watched_key_guards_writes_to_other_slots_and_each_answer_tells_what_was_written():
+    async with redis_cluster(2) as c:
+        one, other = await connect(c[0]), await connect(c[1])
+        await one("WATCH", "a")
+        await other("SET", "a", 0)
+        assert (await one.pipeline([["MULTI"], ["SET", "b", 1], ["SET", "c", 1], ["EXEC"]]))[-1] is None
+        assert await other("EXISTS", "b", "c") == 0
+        written = 0
+        for n in range(100):
+            await one("WATCH", "a", "b")
+            both = one.pipeline([["MULTI"], ["INCR", "a"], ["INCR", "b"], ["EXEC"]])
+            (*_, done), _ = await asyncio.gather(both, other("INCRBY", "ab"[n % 2], 0))
+            assert all(isinstance(it, int) or is_error(it, "between the writes") for it in done or [])
+            written += sum(isinstance(it, int) for it in done or [])
+        assert sum(int(it or 0) for it in await one("MGET", "a", "b")) == written
+
+
+async def test_without_a_cluster_the_outcome_is_unknown_and_counts_once_at_most():
+    async with redis_cluster(2, args=("--set", "degraded=refuse")) as c:
+        client = await connect(c[0])
+        assert await client("INCR", "n") == 1
+        c[1].pause()
+        assert is_error(await client("INCR", "n"), "ERR the outcome is unknown")
+        c[1].resume()
+        await c.whole()
+        assert await client("GET", "n") in (b"1", b"2")
+
+
 async def test_nothing_is_lost_or_done_twice_when_a_node_is_killed():
     async with redis_cluster(3) as c:
         rounds, counters, sums, winners = 120, 12, [], []

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import pathlib
 import secrets
 from collections.abc import AsyncIterator, Iterator
@@ -103,6 +104,12 @@ async def test_php_sessions_with_locking_lose_no_visit(ports: list[int]) -> None
 
 async def test_the_calls_of_laravel(ports: list[int]) -> None:
     await run(*PHP, "laravel", *ports)
+
+
+@pytest.mark.skipif("WORKERMAN_ORIGINALS" not in os.environ, reason="needs Workerman's libraries from Composer")
+async def test_the_client_of_workerman(ports: list[int], tmp_path: pathlib.Path) -> None:
+    said = await run("php", pathlib.Path(PHP[1]).with_name("workerman_redis.php"), "start", tmp_path, *ports)
+    assert '@["workerman:news","42"]' in said
 
 
 def test_the_calls_of_action_cable(ports: list[int]) -> None:
