@@ -140,9 +140,13 @@ impl BusWorld {
         let now = self.instant();
         match event {
             BusEvent::Sight { at, of, lives } => {
+                if !self.nodes.contains_key(&at) {
+                    return Ok(());
+                }
+                // A round that has ended in this step couldn't ask a node that is seen only now.
+                self.end_waits(at)?;
                 let lives = lives && self.nodes.contains_key(&of);
-                let Some(node) = self.nodes.get_mut(&at) else { return Ok(()) };
-                node.see(of, lives, now);
+                self.node(at).see(of, lives, now);
                 let verb = if lives { "sees" } else { "misses" };
                 self.tell(format_args!("{at:?} {verb} {of:?}"));
                 Ok(())

@@ -202,7 +202,7 @@ impl BusWorld {
         self.nodes.keys().filter(has).filter(|_| is_old(&id)).copied().collect()
     }
 
-    fn node(&mut self, id: Incarnation) -> &mut BusNode {
+    pub(super) fn node(&mut self, id: Incarnation) -> &mut BusNode {
         self.nodes.get_mut(&id).expect("a node that lives")
     }
 }
