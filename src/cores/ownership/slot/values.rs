@@ -1,5 +1,6 @@
 //! The owner's work on values. It runs each request once, logs the result together with the reply, and answers when
 //! that is committed. A request that changes nothing is logged, too: its reply may rest on changes that aren't committed.
+mod inheritance;
 mod reads;
 mod running;
 mod workers;
@@ -12,7 +13,6 @@ use super::host::SlotContext;
 use super::log::ChangePlace;
 use super::owned::OwnedSlot;
 use crate::mutant::{Rule, without};
-use crate::ownership::data::holding::COPY_BYTES;
 use crate::ownership::data::rare::HasNothing;
 use crate::ownership::data::values::{REPLY_MS, ValueTable};
 use crate::protocol::codes::ErrorCode;
@@ -119,27 +119,11 @@ impl OwnedValues<'_, '_> {
         self.0.make(Change::Values { change, lowest }, Some(place), cx);
     }
 
-    /// Logs what this owner has taken over from earlier ones: changes that aren't known to be committed, under the stamps
-    /// that they have, and the replies that count.
+    /// Logs what this owner has taken over from earlier ones.
     pub(super) fn log_taken_over(&mut self, cx: &mut SlotContext<'_>) {
-        let (table, (epoch, _)) = (self.table(), self.0.notes.peek_index(self.0.epoch));
-        let mut changes: Vec<ValuesCopy> = Vec::new();
-        let mut bytes = 0;
-        let mut add = |more: usize, add: &mut dyn FnMut(&mut ValuesCopy)| {
-            if changes.is_empty() || bytes + more > COPY_BYTES {
-                changes.push(ValuesCopy::new(epoch));
-                bytes = 0;
-            }
-            bytes += more;
-            changes.last_mut().into_iter().for_each(add);
-        };
-        for value in table.copies(cx.now).filter(|it| !it.committed && it.stamp.epoch < epoch) {
-            add(value.bytes(), &mut |change| change.values.push(value.clone()));
-        }
-        let replies = table.replies().copies(cx.now).filter(|it| it.reply.is_some());
-        for reply in replies.filter(|_| table.epoch() < epoch && !self.may_lack_some(cx.now)) {
-            add(reply.bytes(), &mut |change| change.replies.push(reply.clone()));
-        }
+        let (epoch, _) = self.0.notes.peek_index(self.0.epoch);
+        let changes =
+            inheritance::inherited(self.table(), epoch, !self.may_lack_some(cx.now), cx.now);
         changes.into_iter().for_each(|change| self.log(change, 0, cx));
     }
 
