@@ -25,8 +25,8 @@ impl Reunion {
         Self { wait_ms: WAIT_ROUNDS * round_ms, since: None, counted: Vec::new() }
     }
 
-    /// As long as a member that is back knows one that isn't there, takes it out of `members`, and with it those that have
-    /// joined during the cut. `members` includes this node.
+    /// Takes the members that are back out of `members`, as long as one of them knows a member that is still missing. Nodes
+    /// that have joined during the cut wait with them. `members` includes this node.
     pub fn hold_back(
         &mut self,
         now: Millis,

@@ -303,7 +303,7 @@ async fn a_partition_heals() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_cut_off_finds_all_others_at_the_same_moment() {
-    // Whom it finds first depends on how the rounds of the nodes lie to each other, and to the end of the cut.
+    // Gossip finds the nodes in another order if they start, or the cut ends, at other times. The clock is paused.
     for apart_ms in (5..100).step_by(4) {
         let mut mesh = Mesh::default();
         for name in "abc".chars() {

@@ -1,20 +1,22 @@
-//! What a new owner logs of the values that it has taken over from earlier ones.
+//! A new owner logs the values that it has taken over from earlier ones. This module makes these changes.
 use crate::ownership::data::holding::COPY_BYTES;
 use crate::ownership::data::values::ValueTable;
 use crate::protocol::ids::Epoch;
 use crate::protocol::peer::{ReplyCopy, ValuesCopy};
 use crate::protocol::time::Millis;
 
-/// The changes that aren't known to be committed, under the stamps that they have, and then the replies that count, if the
-/// owner `vouches` for them. Before all that, it is said which operations may have run: a follower may be the next owner,
-/// and must not run one again on values that have its result.
+/// The changes to log, in this order:
+///
+/// 1. The operations that may have run. A follower may become the next owner, and must not run them again.
+/// 2. The values that aren't known to be committed, under the stamps that they have.
+/// 3. The replies that count, if the owner `vouches` for them.
 pub(super) fn inherited(
     table: &ValueTable,
     epoch: Epoch,
     vouches: bool,
     now: Millis,
 ) -> Vec<ValuesCopy> {
-    let mut changes = Changes { epoch, done: Vec::new(), bytes: 0 };
+    let mut changes = InheritedChanges { epoch, done: Vec::new(), bytes: 0 };
     let mut values =
         table.copies(now).filter(|it| !it.committed && it.stamp.epoch < epoch).peekable();
     if values.peek().is_some() {
@@ -32,14 +34,14 @@ pub(super) fn inherited(
 }
 
 /// Changes of about [`COPY_BYTES`] each, while they are made.
-struct Changes {
+struct InheritedChanges {
     epoch: Epoch,
     done: Vec<ValuesCopy>,
     /// The bytes of the last one.
     bytes: usize,
 }
 
-impl Changes {
+impl InheritedChanges {
     /// A change that has room for so many bytes more.
     fn room(&mut self, bytes: usize) -> &mut ValuesCopy {
         if self.done.is_empty() || self.bytes + bytes > COPY_BYTES {
@@ -80,7 +82,7 @@ mod tests {
             reply: Some(ValueReply::Outdated),
             ttl_ms: 1_000,
         });
-        // After the second one, an owner between has worked on the values without this reply.
+        // In the second case, the owner of term 2 didn't know the reply, so it no longer counts.
         for (last_term, counts) in [(1, true), (2, false)] {
             let (mut owner, mut follower) = (ValueTable::default(), ValueTable::default());
             owner.merge(&made, 0, now);
