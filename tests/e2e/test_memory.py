@@ -99,7 +99,9 @@ async def test_no_kind_of_input_outgrows_the_limit() -> None:
         more = LIMITED + hoards.config(backend)
         async with cluster(1, more=more) as c, Bulk(c.nodes) as bulk:
             await hoards.fill(bulk)
-            for name, kind in hoards.KINDS.items():
+            # The last two leave long blocks, and then ask for short ones.
+            for name in [*hoards.KINDS, "bases of changes", "tag filters"]:
+                kind = hoards.KINDS[name]
                 async with Gauge(c, Node.own_bytes) as gauge, Witness(c[0]), Crowd(c[0], kind):
                     if kind.strangers:
                         await late_guest(c[0])
