@@ -122,12 +122,23 @@ struct Node {
     redis: SocketAddr,
 }
 
+/// Different addresses at which nobody listens.
+fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
+    let mut addresses = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); N];
+    // Each is held until all are found, or the system might name it again.
+    let mut held = Vec::new();
+    for address in &mut addresses {
+        let listener = TcpListener::bind(*address)?;
+        *address = listener.local_addr()?;
+        held.push(listener);
+    }
+    Ok(addresses)
+}
+
 impl Node {
     /// Starts a node and waits until it is ready for clients.
     fn start(binary: &Path, folder: &Path, name: &str, join: Option<SocketAddr>) -> Result<Self> {
-        let free = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr();
-        let (clients, mesh, browsers, workers) = (free()?, free()?, free()?, free()?);
-        let redis = free()?;
+        let [clients, mesh, browsers, workers, redis] = free_addresses()?;
         let mut command = Command::new(binary);
         command.args(["serve", "--stop-with-stdin", "--name", name]);
         command.args(["--listen", &clients.to_string(), "--mesh-listen", &mesh.to_string()]);
