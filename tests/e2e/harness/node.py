@@ -3,6 +3,7 @@
 import asyncio
 import os
 import pathlib
+import random
 import secrets
 import signal
 import socket
@@ -17,19 +18,21 @@ BINARY = pathlib.Path(os.environ.get("ORBWEB_BINARY", "target/debug/orbweb")).re
 START_S = 10.0
 # Error codes after which a publish may be tried again.
 TEMPORARY = (100, 111)
+# Below those that Linux hands out, so that no connection or listener gets a port before the node that it is meant for.
+PORTS = range(12_000, 32_768)
 _given_ports = set()
 
 
 def free_port(host="127.0.0.1"):
     """A port that is free for TCP and UDP and that no other node of this run was given."""
     while True:
+        port = random.SystemRandom().choice(PORTS)
         with (
             socket.socket(socket.AF_INET, socket.SOCK_STREAM) as tcp,
             socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
         ):
-            tcp.bind((host, 0))
-            port = tcp.getsockname()[1]
             try:
+                tcp.bind((host, port))
                 udp.bind((host, port))
             except OSError:
                 continue
