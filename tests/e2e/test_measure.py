@@ -185,6 +185,8 @@ async def test_a_measurement_prints_its_figures(words, tmp_path):
         assert found["machine"]["cores"] == os.cpu_count()
 
 
+# It counts all datagrams of its network, so it needs one of its own.
+@pytest.mark.hosts
 async def test_the_cost_of_growth_is_told_size_by_size(tmp_path):
     file = tmp_path / "figures.json"
     words = "scale --sizes 3,4 --rest 1 --rate 100 --seconds 1 --json"
