@@ -52,7 +52,8 @@ def benchmark(port: int, command: str, requests: int, pipeline: int, options: ar
     words += ["-r", options.keys, "--csv", command, *arguments[command]]
     done = subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0 and "rror" not in done.stderr, done.stderr
-    return requests / float(done.stdout.splitlines()[-1].split(",")[1].strip('"'))
+    # It counts whole milliseconds, so the rate of a shorter run is infinite.
+    return max(requests / float(done.stdout.splitlines()[-1].split(",")[1].strip('"')), 0.001)
 
 
 def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Namespace) -> float:
@@ -84,15 +85,15 @@ def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Name
 
 
 @contextlib.contextmanager
-def subscribed(port: int) -> Iterator[None]:
+def subscribed(system: RedisSystem) -> Iterator[None]:
     """A subscriber in a process of its own, which throws its messages away."""
-    with socket.create_connection(("127.0.0.1", port)) as subscriber:
+    with socket.create_connection(("127.0.0.1", system.ports[-1])) as subscriber:
         subscriber.sendall(request("SUBSCRIBE", "news"))
         assert subscriber.recv(100).endswith(b":1\r\n")
         with subprocess.Popen(["cat"], stdin=subscriber.fileno(), stdout=subprocess.DEVNULL) as reader:
             try:
                 yield
-                assert reader.poll() is None, "the server has closed the subscriber's connection"
+                assert reader.poll() is None, f"{system.name}: the subscriber's connection was closed"
             finally:
                 reader.kill()
 
@@ -103,7 +104,7 @@ def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Name
             return set_and_wait(system.ports[0], requests, pipeline, options)
         return benchmark(system.ports[0], command, requests, pipeline, options)
 
-    with subscribed(system.ports[-1]) if command == "PUBLISH" else contextlib.nullcontext():
+    with subscribed(system) if command == "PUBLISH" else contextlib.nullcontext():
         trial = TRIAL_TURNS * options.clients
         requests = max(int(trial / send(trial * pipeline) * options.seconds), trial) * pipeline
         before = system.cpu_seconds()
@@ -113,9 +114,11 @@ def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Name
 
 
 async def start_systems(stack: contextlib.AsyncExitStack) -> list[RedisSystem]:
-    one = await stack.enter_async_context(redis_server())
+    # With long messages, Redis takes more than it writes to the subscriber, and would close it at 32 MB.
+    patient = ("--client-output-buffer-limit", "pubsub 0 0 0")
+    one = await stack.enter_async_context(redis_server(*patient))
     primary = await stack.enter_async_context(redis_server("--repl-diskless-sync-delay", 0))
-    replica = await stack.enter_async_context(redis_server("--replicaof", "127.0.0.1", primary.port))
+    replica = await stack.enter_async_context(redis_server("--replicaof", "127.0.0.1", primary.port, *patient))
     with contextlib.closing(await RedisClient.connect(primary.port)) as client:
 
         async def replicates() -> bool:
