@@ -31,6 +31,7 @@
 //! - [`traces`]: follows some publications, for a collector of OpenTelemetry.
 //! - [`intake`]: reads the bodies of HTTP requests, bounded in bytes, time and memory.
 //! - [`memory`]: how much memory a node may use, and how much its parts take.
+//! - [`allocator`]: gives memory back to the system.
 //! - [`latency`]: how long messages take, for metrics.
 //! - [`reading`]: reads files that an operator names.
 //! - [`trust`]: the authorities that the system trusts.
@@ -45,6 +46,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod allocator;
 pub mod api;
 pub mod bus;
 pub mod cli;

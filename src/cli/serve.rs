@@ -12,12 +12,13 @@ use crate::cli::Exit;
 use crate::config::{Config, Surroundings};
 use crate::gateway::Threads;
 use crate::node::{Source, threads, workers};
-use crate::{linger, log, tasks};
+use crate::{allocator, linger, log, tasks};
 
 pub(super) fn serve(flags: &ServeFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
     let config = flags.load(around)?.read_secrets()?;
     credentials::check(&config)?; // the log tells the warnings, again and again
     let set_log_level = log::start(&config.log)?;
+    tasks::side_thread("allocator", allocator::give_back_freed)?;
     if flags.stop_with_stdin {
         tasks::side_thread("stdin", stop_with_stdin)?;
     }
