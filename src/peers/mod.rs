@@ -391,10 +391,7 @@ impl Mesh {
 
     /// Starts what this node can't do without, until it closes.
     fn part(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.tasks.track_future(self.stop.clone().run_until_cancelled_owned(task));
-        tasks::part(name, async move {
-            task.await;
-        });
+        tasks::part(name, self.until(self.stop.clone(), task));
     }
 
     /// Starts a task that goes on until it is done or told to `stop`, and without which a peer isn't reached.
@@ -404,16 +401,25 @@ impl Mesh {
         stop: CancellationToken,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let task = self.tasks.track_future(stop.run_until_cancelled_owned(task));
-        tasks::errand(name, async move {
-            task.await;
-        });
+        tasks::errand(name, self.until(stop, task));
     }
 
     /// Starts what serves one connection, which may fail alone.
     fn single(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.stop.clone().run_until_cancelled_owned(task);
-        tasks::single(self.tasks.track_future(task));
+        tasks::single(self.until(self.stop.clone(), task));
+    }
+
+    /// A task that ends at `stop`, and that closing waits for.
+    fn until<T: Future<Output = ()>>(
+        &self,
+        stop: CancellationToken,
+        task: T,
+    ) -> impl Future<Output = ()> + use<T> {
+        // In a box, because each future around it would have room for it twice, and there is one for each peer.
+        let task = Box::pin(task);
+        self.tasks.track_future(async move {
+            stop.run_until_cancelled(task).await;
+        })
     }
 
     fn shut(&self) {

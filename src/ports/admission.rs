@@ -1,4 +1,5 @@
 //! Accepts connections, decides whether they come in, and runs each one as a task.
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -102,7 +103,8 @@ impl<S: PortService> PortEntrance<S> {
         }
         let (stopped, service) = (ports.0.stopped.clone(), service.clone());
         let visit = async move {
-            stopped.run_until_cancelled(visit(connection, service)).await;
+            // Pinned here, or the future around it would have room for it twice.
+            stopped.run_until_cancelled(pin!(visit(connection, service))).await;
         };
         tasks.single(ports.0.running.track_future(visit));
     }

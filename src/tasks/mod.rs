@@ -173,6 +173,8 @@ fn watched(
     task: impl Future<Output = ()>,
 ) -> impl Future<Output = ()> {
     let watch = Watch { part: part.into(), lasts };
+    // Without the box, the block would have room for it twice: before its first poll, and after.
+    let task = Box::pin(task);
     async move {
         let _watch = watch;
         task.await;

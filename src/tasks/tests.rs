@@ -32,3 +32,13 @@ async fn the_end_of_a_part_is_told_and_so_is_any_panic_but_that_of_a_single_call
     }
     assert_eq!((panicked(), panicked()), (Some(ended("fails then", true)), None));
 }
+
+#[test]
+fn watching_a_task_takes_no_second_room_for_it() {
+    let large = async {
+        let kept = [0_u8; 10_000];
+        pending::<()>().await;
+        std::hint::black_box(kept);
+    };
+    assert!(size_of_val(&watched("large", false, large)) < 1_000);
+}
