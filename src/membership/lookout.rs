@@ -7,7 +7,7 @@ use super::older::OlderNodes;
 use super::snapshot::Snapshot;
 use crate::memory::Headroom;
 use crate::ownership::outlook::Outlook;
-use crate::ownership::placement::Placement;
+use crate::ownership::placement::{Placement, Ring};
 use crate::ownership::serving::{ServingGate, Sight};
 use crate::ownership::view::{Member, View};
 use crate::protocol::ids::NodeName;
@@ -23,6 +23,8 @@ const PARTIAL_ROUNDS: u64 = 4;
 #[derive(Clone, Debug, Default)]
 pub struct PlacementCache {
     computed: Vec<(u64, u16, Arc<Placement>)>,
+    /// That of the last view for which the one before didn't serve.
+    ring: Option<Ring>,
 }
 
 /// Placements kept: view and planned view, now and before the last change.
@@ -35,11 +37,16 @@ impl PlacementCache {
         let known = self.computed.iter().position(|&(h, s, _)| (h, s) == (hash, slots));
         let placement = match known {
             Some(at) => self.computed.remove(at).2,
-            None => Arc::new(Placement::compute(view, slots)),
+            None => Arc::new(self.compute(view, slots)),
         };
         self.computed.insert(0, (hash, slots, placement.clone()));
         self.computed.truncate(PLACEMENTS_MAX);
         placement
+    }
+
+    fn compute(&mut self, view: &View, slots: u16) -> Placement {
+        let known = self.ring.as_ref().and_then(|ring| ring.place(view, slots));
+        known.unwrap_or_else(|| self.ring.insert(Ring::of(view, slots)).place_all(view))
     }
 }
 

@@ -35,29 +35,7 @@ pub struct Placement {
 impl Placement {
     /// Computes the placement of `slots` slots.
     pub fn compute(view: &View, slots: u16) -> Self {
-        // Members come sorted by name, so a node's number is the same on every machine.
-        let members = &view.members()[..view.len().min(usize::from(NOBODY))];
-        let entries = sorted_entries(members.iter().map(|m| (&m.id.name, m.weight)));
-        let order: Vec<u16> = entries.iter().map(|entry| entry.node).collect();
-        let mut ring = HashRing::with_hasher(AsIs);
-        ring.batch_add(entries);
-        // Neighbouring slots mostly share an entry. It is looked up once for all slots that lie before it.
-        let (mut row, mut until) = ([NOBODY; PREFERENCE_LEN], None);
-        let row_of = |slot| {
-            let place = place_of(Slot(slot), slots);
-            if until.is_none_or(|until| until < place) {
-                let entry = ring.get(&RingPlace(place));
-                row = entry.map_or([NOBODY; PREFERENCE_LEN], |entry| {
-                    row_from(entry.index as usize, &order, members.len())
-                });
-                // After the last entry comes the first, for the rest of the turn.
-                let end = entry.map(|entry| entry.place).filter(|&end| place <= end);
-                until = Some(end.unwrap_or(u64::MAX));
-            }
-            row
-        };
-        let table = (0..slots).map(row_of).collect();
-        Self { nodes: members.iter().map(|m| m.id.incarnation).collect(), table }
+        Ring::of(view, slots).place_all(view)
     }
 
     /// The home of a slot and the nodes after it in ring order, at most [`PREFERENCE_LEN`]; empty for an empty view.
@@ -89,6 +67,75 @@ impl Placement {
     }
 }
 
+/// The ring of a view. To hash and sort its entries is most of the work for a placement. It also serves for the views that
+/// follow a death, a drain or a restart, because these have no new entries.
+#[derive(Clone, Debug)]
+pub struct Ring {
+    /// Names and weights. They are sorted, so a node's number is the same on every machine.
+    nodes: Vec<(NodeName, u16)>,
+    /// The nodes of all entries, in ring order.
+    order: Vec<u16>,
+    /// For each slot, the first entry that isn't before it.
+    firsts: Vec<u32>,
+}
+
+impl Ring {
+    /// The ring with the entries of all members, and `slots` slots.
+    pub fn of(view: &View, slots: u16) -> Self {
+        let members = view.members().iter().take(NOBODY.into());
+        let nodes: Vec<_> = members.map(|m| (m.id.name.clone(), m.weight)).collect();
+        let entries = sorted_entries(&nodes);
+        let order = entries.iter().map(|entry| entry.node).collect();
+        let mut ring = HashRing::with_hasher(AsIs);
+        ring.batch_add(entries);
+        // Neighbouring slots mostly share an entry. It is looked up once for all slots that lie before it.
+        let (mut first, mut until) = (0, None);
+        let first_of = |slot| {
+            let place = place_of(Slot(slot), slots);
+            if until.is_none_or(|until| until < place) {
+                let entry = ring.get(&RingPlace(place));
+                first = entry.map_or(0, |entry| entry.index);
+                // After the last entry comes the first, for the rest of the turn.
+                let end = entry.map(|entry| entry.place).filter(|&end| place <= end);
+                until = Some(end.unwrap_or(u64::MAX));
+            }
+            first
+        };
+        Self { nodes, order, firsts: (0..slots).map(first_of).collect() }
+    }
+
+    /// The placement of the view that this is the ring of.
+    pub fn place_all(&self, view: &View) -> Placement {
+        self.place_by(&(0..NOBODY).take(self.nodes.len()).collect::<Vec<_>>(), view)
+    }
+
+    /// What [`Placement::compute`] gives, in a fraction of its time. `None` if the ring lacks some of the view, or if most
+    /// of its entries would have to be passed over.
+    pub fn place(&self, view: &View, slots: u16) -> Option<Placement> {
+        let mut members = view.members().iter().zip(0..NOBODY).peekable();
+        let number_of = |(name, weight): &(NodeName, u16)| {
+            let found = members.next_if(|(m, _)| m.id.name == *name && m.weight == *weight);
+            found.map_or(NOBODY, |(_, number)| number)
+        };
+        let numbers: Vec<u16> = self.nodes.iter().map(number_of).collect();
+        let fits = members.peek().is_none() && self.firsts.len() == usize::from(slots);
+        (fits && 2 * view.len() >= self.nodes.len()).then(|| self.place_by(&numbers, view))
+    }
+
+    /// `numbers`: for each node of the ring, its number in the view, or [`NOBODY`].
+    fn place_by(&self, numbers: &[u16], view: &View) -> Placement {
+        let members = view.members().iter().take(NOBODY.into());
+        let nodes: Vec<_> = members.map(|m| m.id.incarnation).collect();
+        let mut table = Vec::with_capacity(self.firsts.len());
+        for slots in self.firsts.chunk_by(|one, next| one == next) {
+            let (before, from) = self.order.split_at(slots[0] as usize);
+            let clockwise = from.iter().chain(before).map(|node| numbers[usize::from(*node)]);
+            table.resize(table.len() + slots.len(), row_of(clockwise, nodes.len()));
+        }
+        Placement { nodes, table }
+    }
+}
+
 /// Where a slot is on the ring. Slots lie at equal distances. If they were hashed, their deviation would add
 /// to that of the entries, and sets of slots couldn't travel as ranges.
 fn place_of(slot: Slot, slots: u16) -> u64 {
@@ -114,11 +161,11 @@ impl Hash for RingEntry {
 }
 
 /// All entries in ring order. If two have the same place, the node's number decides.
-fn sorted_entries<'a>(nodes: impl Iterator<Item = (&'a NodeName, u16)>) -> Vec<RingEntry> {
+fn sorted_entries(nodes: &[(NodeName, u16)]) -> Vec<RingEntry> {
     let mut entries = Vec::new();
     let mut text = Vec::new();
-    for ((name, weight), node) in nodes.zip(0..NOBODY) {
-        for replica in 0..ENTRIES_PER_WEIGHT * u32::from(weight.max(1)) {
+    for ((name, weight), node) in nodes.iter().zip(0..NOBODY) {
+        for replica in 0..ENTRIES_PER_WEIGHT * u32::from(*weight).max(1) {
             text.clear();
             text.extend_from_slice(name.as_str().as_bytes());
             text.push(0);
@@ -133,13 +180,13 @@ fn sorted_entries<'a>(nodes: impl Iterator<Item = (&'a NodeName, u16)>) -> Vec<R
     entries
 }
 
-/// The node of an entry and the next different ones clockwise. `ring`: the nodes of all entries. There are `nodes`
-/// different ones.
-fn row_from(index: usize, ring: &[u16], nodes: usize) -> Row {
+/// The first different nodes of some entries, which have `nodes` different ones.
+fn row_of(entries: impl Iterator<Item = u16>, nodes: usize) -> Row {
     let (mut row, mut len) = ([NOBODY; PREFERENCE_LEN], 0);
-    for node in ring[index..].iter().chain(&ring[..index]) {
-        if !row.contains(node) {
-            row[len] = *node;
+    for node in entries {
+        // This also passes over `NOBODY`, because the row has a free place.
+        if !row.contains(&node) {
+            row[len] = node;
             len += 1;
             if len == nodes.min(PREFERENCE_LEN) {
                 break;

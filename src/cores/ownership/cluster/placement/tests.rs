@@ -88,6 +88,16 @@ fn a_restarted_node_gets_its_old_slots() {
 }
 
 #[test]
+fn a_ring_gives_no_placement_that_needs_other_entries_or_slots() {
+    let ring = Ring::of(&View::new([member("a", 1, 1), member("c", 3, 1)]), 64);
+    let place = |other: Member, slots| ring.place(&View::new([member("a", 1, 1), other]), slots);
+    assert!(place(member("c", 4, 1), 64).is_some(), "it has restarted");
+    assert_eq!(place(member("b", 2, 1), 64), None);
+    assert_eq!(place(member("c", 3, 2), 64), None);
+    assert_eq!(place(member("c", 3, 1), 128), None);
+}
+
+#[test]
 fn the_ring_is_balanced_at_every_size() {
     for nodes in [3, 10, 100] {
         let view = cluster(nodes);
@@ -155,6 +165,20 @@ fn member_with_unique_incarnation(name: &str, incarnation: u128, weight: u16) ->
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn the_ring_of_a_greater_view_gives_the_same_placement(
+        nodes in prop::collection::vec((1..3_u16, prop::bool::weighted(0.8)), 0..12),
+        slots in 1..2_000_u16,
+    ) {
+        let view = |start: u128, all: bool| {
+            let there = nodes.iter().zip(0..).filter(|((_, stays), _)| all || *stays);
+            View::new(there.map(|((weight, _), n)| member(&format!("n{n}"), start + n, *weight)))
+        };
+        let (before, after) = (view(1, true), view(100, false));
+        let expected = (2 * after.len() >= before.len()).then(|| Placement::compute(&after, slots));
+        prop_assert_eq!(Ring::of(&before, slots).place(&after, slots), expected);
+    }
 
     #[test]
     fn rows_are_distinct_and_full(view in views()) {
