@@ -17,6 +17,11 @@ use crate::protocol::time::Millis;
 const COMMITS_TOLD_MS: u64 = 100;
 /// How often the owner checks whether joining nodes hold all that they will need.
 const COVERED_MS: u64 = 200;
+/// A joining node that has all is told so again, in case the frame was lost: after so long for each live node, because
+/// they all tell it.
+const COVERED_AGAIN_MS_EACH: u64 = 20;
+/// But after this time at the latest.
+const COVERED_AGAIN_MS_MAX: u64 = 2_000;
 /// Slots named in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;
 
@@ -24,7 +29,9 @@ const SLOTS_PER_FRAME: usize = 2_048;
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     commits_told: Millis,
-    covered_told: Millis,
+    covered_checked: Millis,
+    /// When each joining node was told last that it has all.
+    covered: BTreeMap<Incarnation, Millis>,
 }
 
 impl Rounds {
@@ -43,9 +50,28 @@ impl Rounds {
             self.commits_told = cx.now;
             slots.tell_commits(cx);
         }
-        if cx.now.since(self.covered_told) >= COVERED_MS {
-            self.covered_told = cx.now;
-            slots.tell_covered(cx);
+        if cx.now.since(self.covered_checked) >= COVERED_MS {
+            self.covered_checked = cx.now;
+            self.tell_covered(slots, cx);
+        }
+    }
+
+    /// Tells joining nodes once they hold whole copies of all that they will need from this owner.
+    fn tell_covered(&mut self, slots: &Slots, cx: &mut SlotContext<'_>) {
+        let outlook = &cx.node.outlook;
+        let again_ms = COVERED_AGAIN_MS_MAX.min(outlook.live.len() as u64 * COVERED_AGAIN_MS_EACH);
+        self.covered.retain(|_, told| cx.now.since(*told) < again_ms);
+        let joining = outlook.joining.iter().map(|member| member.id.incarnation);
+        for node in joining.filter(|node| *node != cx.node.me) {
+            let covers = |(slot, log): (Slot, &Log)| {
+                let mut holders = outlook.planned.preference(slot).take(outlook.copies_wanted());
+                !holders.any(|holder| holder == node)
+                    || log.followers.get(&node).is_some_and(|follower| follower.is_whole())
+            };
+            if !self.covered.contains_key(&node) && slots.logs(cx.node).all(covers) {
+                self.covered.insert(node, cx.now);
+                cx.out.send(node, Lane::Control, PeerFrame::Covered);
+            }
         }
     }
 }
@@ -134,22 +160,6 @@ impl Slots {
         for (node, followed) in asked {
             for slots in followed.chunks(SLOTS_PER_FRAME) {
                 cx.out.send(node, Lane::Control, PeerFrame::Follow { slots: slots.to_vec() });
-            }
-        }
-    }
-
-    /// Tells joining nodes once they hold whole copies of all that they will need from this owner.
-    fn tell_covered(&self, cx: &mut SlotContext<'_>) {
-        let outlook = &cx.node.outlook;
-        let joining = outlook.joining.iter().map(|member| member.id.incarnation);
-        for node in joining.filter(|node| *node != cx.node.me) {
-            let covers = |(slot, log): (Slot, &Log)| {
-                let mut holders = outlook.planned.preference(slot).take(outlook.copies_wanted());
-                !holders.any(|holder| holder == node)
-                    || log.followers.get(&node).is_some_and(|follower| follower.is_whole())
-            };
-            if self.logs(cx.node).all(covers) {
-                cx.out.send(node, Lane::Control, PeerFrame::Covered);
             }
         }
     }
