@@ -41,10 +41,8 @@ impl Ownership {
                         self.node.owed.fence(from, slot, higher);
                     }
                 }
-                let again = yours && !without(Rule::ClaimAgain);
-                if again && self.claims.backoffs.remove(&slot).is_some() {
-                    // The owner agrees that the slot belongs here, so it won't go to and fro.
-                    self.claims.look_at(now);
+                if yours && !without(Rule::ClaimAgain) {
+                    self.claims.cut_pause(slot, from, &self.node.outlook, now);
                 }
             }
         }
