@@ -102,7 +102,7 @@ async def test_php_sessions_with_locking_lose_no_visit(ports: list[int]) -> None
     assert max(map(int, counts)) == 60
 
 
-async def test_the_calls_of_laravel(ports: list[int]) -> None:
+async def test_laravel(ports: list[int]) -> None:
     await run(*PHP, "laravel", *ports)
 
 
@@ -112,7 +112,12 @@ async def test_the_client_of_workerman(ports: list[int], tmp_path: pathlib.Path)
     assert '@["workerman:news","42"]' in said
 
 
-def test_the_calls_of_action_cable(ports: list[int]) -> None:
+async def test_action_cable(ports: list[int]) -> None:
+    said = await run("ruby", pathlib.Path(__file__).parent / "ruby" / "action_cable.rb", *ports[:2])
+    assert said.split() == ["subscribed", '{"text":"hi"}']
+
+
+def test_the_calls_of_action_cable_in_resp3(ports: list[int]) -> None:
     listener = redis.Connection(HOST, ports[0], protocol=3, client_name="ActionCable-PID-7", socket_timeout=20)
 
     def pushed() -> list:

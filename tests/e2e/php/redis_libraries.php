@@ -2,6 +2,11 @@
 // Uses of Redis from PHP, with the extension `redis`. Started as `redis_libraries.php USE PORT PORT PORT`; each port is
 // that of another node. A use that goes wrong throws.
 
+use Illuminate\Broadcasting\Broadcasters\RedisBroadcaster;
+use Illuminate\Cache\RedisStore;
+use Illuminate\Cache\Repository;
+use Illuminate\Redis\RedisManager;
+
 function connect(int $port): Redis
 {
     $redis = new Redis();
@@ -36,44 +41,44 @@ function sessions(int $port): void
     echo $count;
 }
 
-/** The commands of Laravel's cache, locks and broadcaster, with scripts that do what its scripts do. */
+/** Laravel's cache, locks and broadcaster, from Debian's packages. */
 function laravel(int ...$ports): void
 {
-    [$a, $b, $c] = $all = array_map('connect', $ports);
-    $a->set('laravel:other', 'stays');
-    foreach ($all as $redis) {
-        $redis->select(1);
-        $redis->setOption(Redis::OPT_PREFIX, 'laravel:');
+    foreach (['Redis', 'Cache', 'Broadcasting'] as $part) {
+        require_once "Illuminate/$part/autoload.php";
     }
-    same($a->multi()->setex('x', 60, serialize([1]))->setex('n', 60, 1)->exec(), [true, true]);
-    same($b->mget(['x', 'none']), [serialize([1]), false]);
-    same($c->incrBy('n', 4), 5);
+    $manager = fn (int $port) => new RedisManager(null, 'phpredis', [
+        'options' => ['prefix' => 'laravel:'],
+        'default' => ['host' => '127.0.0.1', 'port' => $port, 'database' => 1, 'read_timeout' => 20],
+    ]);
+    $managers = array_map($manager, $ports);
+    [$a, $b, $c] = array_map(fn (RedisManager $redis) => new Repository(new RedisStore($redis, 'cache')), $managers);
+    connect($ports[0])->set('laravel:other', 'stays');
 
-    $add = "local free = redis.call('exists', KEYS[1]) < 1 return free and redis.call('setex', KEYS[1], ARGV[2], ARGV[1])";
-    same([$a->eval($add, ['added', 'first', 60], 1), $b->eval($add, ['added', 'second', 60], 1)], [true, false]);
+    same($a->putMany(['x' => [1], 'n' => 1], 60), true);
+    same($b->many(['x', 'none']), ['x' => [1], 'none' => null]);
+    same($c->increment('n', 4), 5);
+    same([$a->add('added', 'first', 60), $b->add('added', 'second', 60)], [true, false]);
     same($c->get('added'), 'first');
 
-    $release = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('del', KEYS[1])";
-    same([$a->set('lock', 'a', ['nx', 'ex' => 60]), $b->set('lock', 'b', ['nx', 'ex' => 60])], [true, false]);
-    same([$b->eval($release, ['lock', 'b'], 1), $c->eval($release, ['lock', 'a'], 1)], [0, 1]);
+    [$lock, $other] = [$a->lock('lock', 60), $b->lock('lock', 60)];
+    same([$lock->get(), $other->get()], [true, false]);
+    same([$other->release(), $c->restoreLock('lock', $lock->owner())->release(), $other->get()], [false, true, true]);
 
     $listener = stream_socket_client("tcp://127.0.0.1:$ports[2]");
     fwrite($listener, "SUBSCRIBE orders news\r\n");
     $read = fn (int $lines) => array_map(fn () => rtrim(fgets($listener)), range(1, $lines));
     $read(12);
-    $broadcast = "for at = 2, #ARGV do redis.call('publish', ARGV[at], ARGV[1]) end";
-    $a->eval($broadcast, ['{"event":"Made"}', 'orders', 'news']);
-    same($a->getLastError(), null);
+    (new RedisBroadcaster($managers[0]))->broadcast(['orders', 'news'], 'Made');
     foreach (['orders', 'news'] as $channel) {
         [, , $kind, , $name, , $data] = $read(7);
-        same([$kind, $name, $data], ['message', $channel, '{"event":"Made"}']);
+        same([$kind, $name, json_decode($data)->event], ['message', $channel, 'Made']);
     }
 
-    same($b->flushDB(), true);
-    same($c->exists('x', 'n', 'added'), 0);
-    $c->select(0);
-    same($c->get('other'), 'stays');
+    same($b->clear(), true);
+    same($c->many(['x', 'n']), ['x' => null, 'n' => null]);
+    same(connect($ports[2])->get('laravel:other'), 'stays');
 }
 
-set_error_handler(fn (int $level, string $text) => throw new ErrorException($text));
+set_error_handler(fn (int $level, string $text) => throw new ErrorException($text), E_ALL & ~E_DEPRECATED);
 $argv[1](...array_map('intval', array_slice($argv, 2)));

@@ -1,0 +1,24 @@
+# Two servers of Action Cable, each at another node: one broadcasts what the other has subscribed to. Started as
+# `action_cable.rb PORT PORT`; prints what arrives.
+require "logger"
+require "timeout"
+require "active_support/all"
+require "action_cable"
+
+def server(port)
+  config = ActionCable::Server::Configuration.new
+  config.cable = { adapter: "redis", url: "redis://127.0.0.1:#{port}/1", channel_prefix: "shop" }.with_indifferent_access
+  config.logger = Logger.new($stderr, level: :warn)
+  ActionCable::Server::Base.new(config: config)
+end
+
+listening, sending = ARGV.map { |port| server(port) }
+heard = Queue.new
+Timeout.timeout(20) do
+  listening.pubsub.subscribe("chat_1", ->(message) { heard << message }, -> { heard << "subscribed" })
+  puts heard.pop
+  sending.broadcast("chat_1", { text: "hi" })
+  puts heard.pop
+  # It ends its subscriptions, and waits until the node has confirmed the last one.
+  listening.pubsub.shutdown
+end
