@@ -1,5 +1,5 @@
 //! The allocator of the programs. That of the C library keeps what a crowd of clients took, in gaps that other data
-//! doesn't fit into, so a node would outgrow `memory_max`.
+//! doesn't fit into, so a node would outgrow `memory_max`. `.cargo/config.toml` sets how this one is compiled.
 use std::time::Duration;
 
 pub use rustfs_mimalloc::MiMalloc as Allocator;
