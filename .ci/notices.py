@@ -13,6 +13,9 @@ from pathlib import Path
 KINDS = ("license", "licence", "copying", "copyright", "notice", "unlicense")
 # Packages that only the build needs, but whose C sources become part of the binary.
 COMPILED_IN = ("lua-src",)
+# The licences of such sources that lie in a folder of their package.
+NESTED = {"rustfs-mimalloc-sys": "c_src/mimalloc/LICENSE"}
+APACHE = "Its text is in /usr/share/common-licenses/Apache-2.0."
 
 
 def metadata(target: str) -> dict:
@@ -39,7 +42,13 @@ def notices(package: dict) -> list[str]:
     files = sorted(file for file in folder.iterdir() if file.is_file() and file.name.lower().startswith(KINDS))
     mit = [file for file in files if "mit" in file.name.lower()]
     chosen = mit if mit and " OR " in package["license"].replace("/", " OR ") else files
-    return [file.read_text(errors="replace").strip() for file in chosen]
+    texts = [file.read_text(errors="replace").strip() for file in chosen]
+    if not texts:
+        texts = [f"{package['license']}, by {', '.join(package['authors'])}"]
+        texts += [APACHE] if package["license"] == "Apache-2.0" else []
+    if nested := NESTED.get(package["name"]):
+        texts.append((folder / nested).read_text().strip())
+    return texts
 
 
 def main(target: str) -> None:
@@ -52,7 +61,7 @@ def main(target: str) -> None:
     for id_ in linked(everything["resolve"], root) | compiled_in:
         package = packages[id_]
         if package["source"]:
-            text = "\n\n".join(notices(package)) or f"{package['license']}, by {', '.join(package['authors'])}"
+            text = "\n\n".join(notices(package))
             users[text].append(f"{package['name']} {package['version']}")
     for text, names in sorted(users.items(), key=lambda item: min(item[1])):
         print(f"\n{'-' * 80}\n{', '.join(sorted(names))}\n\n{text}")
