@@ -9,6 +9,7 @@ mod backoff;
 mod outdated;
 mod quiet;
 mod silence;
+mod takers;
 mod won;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ use crate::protocol::time::Millis;
 use asked::AskedNode;
 use backoff::Backoff;
 use quiet::Quiet;
+use takers::Takers;
 
 /// After a lost claim, a node pauses before it claims the slot again. If it then keeps the slot for this long, its next
 /// pause is short again.
@@ -84,6 +86,7 @@ pub(crate) struct Claims {
     due: Option<Millis>,
     backoffs: BTreeMap<Slot, Backoff>,
     quiet: Quiet,
+    pub(crate) takers: Takers,
     /// When this node last told others that it still owns slots of theirs.
     announced: Millis,
     random: StdRng,
@@ -94,7 +97,8 @@ impl Claims {
     pub(crate) fn new(seed: u64) -> Self {
         let (open, backoffs, quiet) = (BTreeMap::new(), BTreeMap::new(), Quiet::default());
         let random = StdRng::seed_from_u64(seed);
-        Self { open, begun: 0, due: None, backoffs, quiet, announced: Millis(0), random }
+        let takers = Takers::default();
+        Self { open, begun: 0, due: None, backoffs, quiet, takers, announced: Millis(0), random }
     }
 
     /// How many claims were begun so far.
@@ -208,8 +212,10 @@ impl Ownership {
         let waits = [quiet.rests(now), quiet.begins(!outlook.joining.is_empty(), now)];
         let [rests_from, quiet_from] =
             waits.map(|from| from.filter(|_| !without(Rule::ClaimWhenQuiet)));
+        let spared_until = self.claims.takers.until(now);
         let may_claim = |before: Epoch| match before {
             Epoch::NONE => rests_from.is_none(),
+            before if self.claims.takers.spares(before.owner, now) => false,
             before => quiet_from.is_none() || !outlook.lives(before.owner),
         };
         let due = self.slots.iter().filter(|slot| {
@@ -221,8 +227,8 @@ impl Ownership {
         let due: BTreeSet<Slot> = due.map(|slot| slot.id).collect();
         self.claims.backoffs.retain(|_, backoff| now < backoff.until + FORGIVEN_MS);
         let waiting = self.claims.backoffs.values().map(|backoff| backoff.until);
-        self.claims.due =
-            waiting.filter(|until| *until > now).chain(rests_from).chain(quiet_from).min();
+        let waits = [rests_from, quiet_from, spared_until].into_iter().flatten();
+        self.claims.due = waiting.filter(|until| *until > now).chain(waits).min();
         if due.is_empty() {
             return;
         }

@@ -9,6 +9,9 @@ use crate::protocol::ids::{Epoch, Slot};
 use crate::protocol::peer::SlotEpoch;
 use crate::protocol::time::Millis;
 
+/// This node owned a slot and stepped down for a living claimant. By this node's view, the slot still belongs here.
+/// The node waits this long before it claims the slot back. By then, it should have the claimant's view.
+const LEFT_MS: u64 = 500;
 /// A slot that is lost within this time after it was won isn't claimed back at once.
 const LOST_SOON_MS: u64 = 10_000;
 
@@ -35,11 +38,17 @@ impl Ownership {
             self.node.agenda.stray_report.soon(now);
         }
         self.claims.look_at(now);
+        // This node may be about to see the claimant's view, in which the slot belongs to the claimant. If it
+        // claimed the slot at once, the slot would go to and fro.
         let SlotHost { me, outlook, .. } = &self.node;
+        let belongs_here = outlook.placement.home(slot) == Some(*me);
         match was {
             Role::Owner(owned) => {
-                if outlook.placement.home(slot) == Some(*me) {
-                    self.claims.give_way(slot, epoch.owner, outlook, now);
+                if belongs_here && !without(Rule::ClaimWhenQuiet) {
+                    self.claims.takers.note(epoch.owner, outlook.view.len(), now);
+                }
+                if belongs_here && outlook.lives(epoch.owner) {
+                    self.claims.back_off_for(LEFT_MS, slot, now);
                 } else if now.since(owned.won) < LOST_SOON_MS {
                     self.claims.back_off(slot, now);
                 }

@@ -86,7 +86,9 @@ impl Ownership {
             Role::Idle | Role::Follower(_) if home == Some(me) => {
                 // The living node to which this one leaves the slot for now.
                 let claimant = Some(state.promised().owner).filter(|claimant| {
-                    self.claims.backs_off(slot, now) && *claimant != me && outlook.lives(*claimant)
+                    let waits = self.claims.backs_off(slot, now)
+                        || self.claims.takers.spares(*claimant, now);
+                    waits && *claimant != me && outlook.lives(*claimant)
                 });
                 claimant.map_or(Gate::Park, |claimant| Gate::Elsewhere(Some(claimant)))
             }

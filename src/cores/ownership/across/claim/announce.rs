@@ -41,8 +41,10 @@ impl Ownership {
                         self.node.owed.fence(from, slot, higher);
                     }
                 }
-                if yours && !without(Rule::ClaimAgain) {
-                    self.claims.cut_pause(slot, from, &self.node.outlook, now);
+                let again = yours && !without(Rule::ClaimAgain);
+                if again && self.claims.backoffs.remove(&slot).is_some() {
+                    // The owner agrees that the slot belongs here, so it won't go to and fro.
+                    self.claims.look_at(now);
                 }
             }
         }

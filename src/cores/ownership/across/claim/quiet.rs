@@ -11,11 +11,6 @@ const REST_MS_MAX: u64 = 500;
 /// After this time, a node claims even if its view still changes.
 const RESTLESS_MS_MAX: u64 = 3_000;
 
-/// How long a view of so many nodes must be unchanged until it rests.
-pub(super) fn rest_ms(nodes: usize) -> u64 {
-    REST_MS_MAX.min(nodes as u64 * REST_MS_EACH)
-}
-
 /// See the module.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Quiet {
@@ -25,11 +20,11 @@ pub(super) struct Quiet {
 }
 
 impl Quiet {
-    /// Notes that the view has changed, or is about to. It has so many nodes now.
+    /// Notes that the view has changed, and has so many nodes now.
     pub(super) fn disturb(&mut self, nodes: usize, now: Millis) {
         let first = self.changed.map_or(now, |(first, _)| first);
         self.changed = Some((first, now));
-        self.rest_ms = rest_ms(nodes);
+        self.rest_ms = REST_MS_MAX.min(nodes as u64 * REST_MS_EACH);
     }
 
     /// Returns when the view will have rested, if it hasn't yet.
