@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::errors::NO_MEMORY;
 use super::resp::{Resp, integer};
-use super::values::{ValueOverlay, WatchedKeys};
+use super::values::{ValueOverlay, WatchedKeys, watched_beside};
 use crate::bus::Bus;
 use crate::memory::{Memory, MemoryPart, Meter};
 use crate::ports::PortRights;
@@ -189,6 +189,9 @@ impl Scripts {
             loaded?;
             if is_free {
                 let (mut trial, reply) = self.try_on(call, values).await?;
+                // Once they are read, they guard the commit.
+                let guards = watched_beside(watched, trial.values.written(), &self.store);
+                trial.values.load(&self.store, guards.into_iter().map(|(key, _)| key)).await?;
                 if trial.values.contradicts(watched) {
                     return Ok(None);
                 }

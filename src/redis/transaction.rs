@@ -5,6 +5,7 @@ use super::commands::{CommandKind, RedisCommand};
 use super::errors::NO_MEMORY;
 use super::resp::{Resp, Words};
 use super::session::RedisSession;
+use super::surveys::RedisSurvey;
 use super::values::{WatchedKeys, read_keys};
 use crate::memory::{Memory, MemoryPart, Meter};
 use crate::protocol::value::{KeySpace, ValueKey};
@@ -59,8 +60,12 @@ impl QueuedCommand {
 
     /// Whether it may leave something behind that other clients notice.
     fn acts(&self) -> bool {
-        self.parts_transaction()
-            || matches!(self.command.kind, CommandKind::Write(_) | CommandKind::Publish(_))
+        match self.command.kind {
+            CommandKind::Write(_) | CommandKind::Publish(_) => true,
+            CommandKind::Survey(survey) => matches!(survey, RedisSurvey::Flush { .. }),
+            CommandKind::Script => !self.command.name.starts_with("script|"),
+            _ => false,
+        }
     }
 }
 

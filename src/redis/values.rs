@@ -23,7 +23,7 @@ use crate::protocol::value::{
 };
 pub(super) use batch::{PlanAnswers, run_plans};
 pub(super) use commit::{outcome_of_read, read_keys};
-pub use overlay::{ContendedTries, ValueOverlay, WatchedKeys};
+pub use overlay::{ContendedTries, ValueOverlay, WatchedKeys, watched_beside};
 pub use shape::AnswerShape;
 
 /// The number of databases, as in a Redis with its default settings.

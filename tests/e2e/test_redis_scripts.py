@@ -151,7 +151,9 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
         assert clients[2].get("{hot}up") == b"90"
 
 
-@pytest.mark.parametrize("before", [[], [["INCR", "tries"]]], ids=["first", "after a write"])
+@pytest.mark.parametrize(
+    "before", [[], [["INCR", "tries"]], [["SETNX", "n", 0]]], ids=["first", "after a write", "after a refused write"]
+)
 async def test_a_watched_key_guards_the_script_of_a_transaction(before: list) -> None:
     put = "redis.call('publish', 'put', ARGV[1]) return redis.call('set', KEYS[1], ARGV[1])"
 
@@ -167,9 +169,32 @@ async def test_a_watched_key_guards_the_script_of_a_transaction(before: list) ->
 
     async with redis_cluster(2) as c:
         with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as listener:
-            await listener("SUBSCRIBE", "put")
+            await listener.pipeline([["SET", "n", 0], ["SUBSCRIBE", "put"]])
             await asyncio.gather(*(count(node.redis_port) for node in [*c, *c]))
             assert sorted([int((await listener.next())[2]) for _ in range(40)]) == list(range(1, 41))
+
+
+async def test_a_watched_key_guards_what_a_script_writes_beside_it() -> None:
+    """One client counts in two keys at once. Others write the first one's value to the second, so both stay equal."""
+    put = "return redis.call('set', KEYS[1], ARGV[1])"
+    copies: list[object] = []
+
+    async def copy(port: int) -> None:
+        with contextlib.closing(await RedisClient.connect(port)) as client:
+            for _ in range(50):
+                _, seen = await client.pipeline([["WATCH", "{t}n"], ["GET", "{t}n"]])
+                queued = [["SCRIPT", "LOAD", put], ["EVAL", put, 1, "{t}copy", seen or 0]]
+                copies.append((await client.pipeline([["MULTI"], *queued, ["EXEC"]]))[-1])
+
+    async with redis_cluster(2) as c:
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as counter:
+            copying = asyncio.gather(*(copy(node.redis_port) for node in c))
+            while not copying.done():
+                both = await counter.pipeline([["MULTI"], ["INCR", "{t}n"], ["INCR", "{t}copy"], ["EXEC"]])
+                assert both[-1][0] == both[-1][1]
+            await copying
+    assert None in copies, "some meet the counter"
+    assert [done for done in copies if done and done[-1] != "OK"] == [], "nothing was written, so they may try again"
 
 
 async def test_a_script_reads_no_more_at_once_than_a_client() -> None:

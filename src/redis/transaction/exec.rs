@@ -1,16 +1,18 @@
 //! Runs the commands of a transaction. Those on values run together, and its messages go out after them. A command that
 //! looks at all keys, or a script, parts a transaction in two. All watched keys are checked with the first part, and each
-//! again by the later parts that use it, until one of them has written it.
+//! again by the later parts that use its slot, until one of them has written it.
 use tokio::task::coop::consume_budget;
 
 use super::QueuedCommand;
-use crate::protocol::value::ValueGuard;
+use crate::protocol::value::{KeySpace, ValueGuard};
 use crate::redis::commands::CommandKind;
 use crate::redis::errors::{ANSWER_BYTES_MAX, long_answer};
 use crate::redis::resp::Resp;
 use crate::redis::session::RedisSession;
 use crate::redis::surveys::RedisSurvey;
-use crate::redis::values::{PlanAnswers, ValueCall, ValuePlan, WatchedKeys, database, run_plans};
+use crate::redis::values::{
+    PlanAnswers, ValueCall, ValuePlan, WatchedKeys, database, run_plans, watched_beside,
+};
 
 /// An answer of so many bytes is always given: it may tell what a write has done.
 const SHORT_ANSWER_BYTES: usize = 256;
@@ -26,9 +28,13 @@ pub(super) async fn run_queued(
     queued: &[QueuedCommand],
     watched: WatchedKeys,
 ) -> Resp {
+    let selected = session.database;
     let mut exec = Exec { session, watched, answers: Vec::new(), bytes: 0 };
     let Err(halt) = exec.run(queued).await else { return Resp::Array(exec.answers) };
     let has_acted = queued[..exec.answers.len()].iter().any(QueuedCommand::acts);
+    if !has_acted {
+        exec.session.database = selected;
+    }
     let for_the_rest = match halt {
         Halt::Changed if !has_acted => return Resp::NilArray,
         Halt::Failed(error) if !has_acted => return error,
@@ -73,16 +79,15 @@ impl Exec<'_> {
         let plans = self.plans(part);
         let guards = self.guards(&plans);
         let ran = run_plans(&self.session.door.parts.store, &plans, &guards).await;
-        let PlanAnswers { answers, failure } = ran.map_err(Halt::Failed)?.ok_or(Halt::Changed)?;
-        let mut planned = plans.iter().zip(answers);
+        let PlanAnswers { answers, failure, written } =
+            ran.map_err(Halt::Failed)?.ok_or(Halt::Changed)?;
+        written.iter().for_each(|key| _ = self.watched.remove(key));
+        let mut planned = answers.into_iter();
         for queued in part {
             consume_budget().await;
             let answer = match queued.command.kind {
-                kind @ (CommandKind::Read(_) | CommandKind::Write(_)) => {
-                    let Some((plan, answer)) = planned.next() else { continue };
-                    if matches!(kind, CommandKind::Write(_)) {
-                        plan.keys().for_each(|key| _ = self.watched.remove(key));
-                    }
+                CommandKind::Read(_) | CommandKind::Write(_) => {
+                    let Some(answer) = planned.next() else { continue };
                     answer
                 }
                 // The message may announce a write that has failed.
@@ -93,8 +98,11 @@ impl Exec<'_> {
                 }
                 _ => self.session.answer(queued.command, &queued.words()).await,
             };
-            if matches!(queued.command.kind, CommandKind::Survey(RedisSurvey::Flush { .. })) {
-                self.watched.clear();
+            if let CommandKind::Survey(RedisSurvey::Flush { all }) = queued.command.kind
+                && !matches!(answer, Resp::Error(_))
+            {
+                let flushed = KeySpace::Database(self.session.database);
+                self.watched.retain(|key, _| !all && key.space() != flushed);
             }
             self.push(answer);
         }
@@ -122,7 +130,7 @@ impl Exec<'_> {
         let used = plans.iter().flat_map(ValuePlan::keys);
         let watched: Vec<_> = match self.answers.is_empty() {
             true => self.watched.iter().collect(),
-            false => used.filter_map(|key| self.watched.get_key_value(key)).collect(),
+            false => watched_beside(&self.watched, used, &self.session.door.parts.store),
         };
         watched
             .into_iter()

@@ -18,6 +18,8 @@ pub(in crate::redis) struct PlanAnswers {
     pub answers: Vec<Resp>,
     /// The first reason for which the cluster didn't do a part of them.
     pub failure: Option<Resp>,
+    /// The keys that they are known to have changed.
+    pub written: Vec<ValueKey>,
 }
 
 /// The smallest part of a plan that can run by itself.
@@ -30,7 +32,8 @@ enum Chore<'a> {
 #[derive(Clone)]
 enum ChoreEnd {
     Step(StepOutcome),
-    Computed(Resp),
+    /// With those of its keys that are changed by then.
+    Computed(Resp, Vec<ValueKey>),
     Failed(Resp),
 }
 
@@ -108,7 +111,11 @@ impl<'a> Chore<'a> {
     fn run_on(self, values: &mut ValueOverlay) -> ChoreEnd {
         match self {
             Self::Step(step) => ChoreEnd::Step(values.run(step)),
-            Self::Computed(plan) => ChoreEnd::Computed(plan.run_on(values)),
+            Self::Computed(plan) => {
+                let answer = plan.run_on(values);
+                let written = plan.keys().filter(|key| values.has_written(key));
+                ChoreEnd::Computed(answer, written.cloned().collect())
+            }
         }
     }
 }
@@ -159,17 +166,26 @@ struct ChoreEnds {
     ends: Vec<ChoreEnd>,
     /// The bytes of the values in them.
     bytes: usize,
+    written: Vec<ValueKey>,
 }
 
 impl ChoreEnds {
     fn new(chores: usize) -> Self {
-        Self { ends: vec![ChoreEnd::Failed(Resp::Nil); chores], bytes: 0 }
+        Self { ends: vec![ChoreEnd::Failed(Resp::Nil); chores], bytes: 0, written: Vec::new() }
     }
 
     fn note(&mut self, group: &ChoreGroup<'_>, ran: GroupResult) {
         let ends =
             ran.unwrap_or_else(|error| Some(vec![ChoreEnd::Failed(error); group.chores.len()]));
-        for (at, mut end) in group.places.iter().zip(ends.into_iter().flatten()) {
+        let chores = group.places.iter().zip(&group.chores);
+        for ((at, chore), mut end) in chores.zip(ends.into_iter().flatten()) {
+            match (chore, &mut end) {
+                (Chore::Step(step), ChoreEnd::Step(it)) if step.writes() && it.is_done() => {
+                    self.written.push(step.key.clone());
+                }
+                (_, ChoreEnd::Computed(_, written)) => self.written.append(written),
+                _ => {}
+            }
             if let ChoreEnd::Step(StepOutcome { before: Some(value), .. }) = &end {
                 self.bytes += value.bytes.len();
                 if self.bytes > ANSWER_BYTES_MAX && !value.bytes.is_empty() {
@@ -187,7 +203,7 @@ impl ChoreEnds {
         });
         let mut ends = self.ends.into_iter();
         let answers = plans.iter().map(|plan| answer(plan, &mut ends)).collect();
-        PlanAnswers { answers, failure }
+        PlanAnswers { answers, failure, written: self.written }
     }
 }
 
@@ -201,7 +217,9 @@ fn answer(plan: &ValuePlan, ends: &mut impl Iterator<Item = ChoreEnd>) -> Resp {
     for end in ends.take(chores) {
         match end {
             ChoreEnd::Step(outcome) => outcomes.push(outcome),
-            ChoreEnd::Computed(answer) | ChoreEnd::Failed(answer) => whole = whole.or(Some(answer)),
+            ChoreEnd::Computed(answer, _) | ChoreEnd::Failed(answer) => {
+                whole = whole.or(Some(answer))
+            }
         }
     }
     match (plan, whole) {

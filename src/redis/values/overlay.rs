@@ -27,6 +27,16 @@ const PAUSE_MS_MAX: u32 = 16;
 /// The keys that a client watches, with the versions that they had then.
 pub type WatchedKeys = BTreeMap<ValueKey, ValueVersion>;
 
+/// The watched keys that guard these keys: those in the same slots.
+pub fn watched_beside<'w, 'k>(
+    watched: &'w WatchedKeys,
+    keys: impl Iterator<Item = &'k ValueKey>,
+    store: &Store,
+) -> Vec<(&'w ValueKey, &'w ValueVersion)> {
+    let slots: BTreeSet<_> = keys.map(|key| store.slot(key)).collect();
+    watched.iter().filter(|(key, _)| slots.contains(&store.slot(key))).collect()
+}
+
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct ValueOverlay {
@@ -96,6 +106,11 @@ impl ValueOverlay {
     /// The keys that were changed.
     pub fn written(&self) -> impl Iterator<Item = &ValueKey> {
         self.keys.iter().filter(|(_, it)| it.written.is_some()).map(|(key, _)| key)
+    }
+
+    /// Whether a key was changed.
+    pub(super) fn has_written(&self, key: &ValueKey) -> bool {
+        self.keys.get(key).is_some_and(|it| it.written.is_some())
     }
 
     /// Roughly the bytes of its keys and values.
