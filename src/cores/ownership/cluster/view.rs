@@ -1,4 +1,6 @@
 //! The view: the sorted set of members that a node counts on now.
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -175,14 +177,12 @@ impl View {
     pub fn agreed(&self, candidates: &[Candidate], own: (Incarnation, &[Awaited])) -> Self {
         let (me, mine) = own;
         let voters = candidates.iter().filter(|c| self.contains(c.member.id.incarnation));
-        let lists: Vec<&[Awaited]> = voters
-            .map(|c| if c.member.id.incarnation == me { mine } else { &c.awaits })
-            .filter(|list| !list.is_empty())
-            .collect();
-        let waiting = |member: &Member| {
-            let node = Awaited::of(member.id.incarnation);
-            lists.iter().filter(|list| list.binary_search(&node).is_ok()).count()
-        };
+        let lists = voters.map(|c| if c.member.id.incarnation == me { mine } else { &c.awaits });
+        let mut votes = BTreeMap::<Awaited, usize>::new();
+        for same in lists.flat_map(|list| list.chunk_by(Awaited::eq)) {
+            *votes.entry(same[0]).or_default() += 1;
+        }
+        let waiting = |m: &Member| votes.get(&Awaited::of(m.id.incarnation)).copied().unwrap_or(0);
         Self::new(self.members.iter().filter(|m| 2 * waiting(m) <= self.len()).cloned())
     }
 
