@@ -191,7 +191,8 @@ impl Scripts {
                 let (mut trial, reply) = self.try_on(call, values).await?;
                 // Once they are read, they guard the commit.
                 let guards = watched_beside(watched, trial.values.written(), &self.store);
-                trial.values.load(&self.store, guards.into_iter().map(|(key, _)| key)).await?;
+                let guards = guards.into_iter().map(|(key, _)| key);
+                trial.values.load_versions(&self.store, guards).await?;
                 if trial.values.contradicts(watched) {
                     return Ok(None);
                 }

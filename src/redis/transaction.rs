@@ -63,7 +63,7 @@ impl QueuedCommand {
         match self.command.kind {
             CommandKind::Write(_) | CommandKind::Publish(_) => true,
             CommandKind::Survey(survey) => matches!(survey, RedisSurvey::Flush { .. }),
-            CommandKind::Script => !self.command.name.starts_with("script|"),
+            CommandKind::Script => matches!(self.command.name, "eval" | "evalsha"),
             _ => false,
         }
     }

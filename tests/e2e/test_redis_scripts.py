@@ -162,7 +162,7 @@ async def test_a_watched_key_guards_the_script_of_a_transaction(before: list) ->
             for _ in range(10):
                 done = None
                 while not done or done[-1] != "OK":
-                    assert done is None or (before and "changed a watched key" in done[-1].text), done
+                    assert done is None or (before and "a watched key has changed" in done[-1].text), done
                     _, seen = await client.pipeline([["WATCH", "n"], ["GET", "n"]])
                     script = ["EVAL", put, 1, "n", int(seen or 0) + 1]
                     done = (await client.pipeline([["MULTI"], *before, script, ["EXEC"]]))[-1]
@@ -195,6 +195,16 @@ async def test_a_watched_key_guards_what_a_script_writes_beside_it() -> None:
             await copying
     assert None in copies, "some meet the counter"
     assert [done for done in copies if done and done[-1] != "OK"] == [], "nothing was written, so they may try again"
+
+
+async def test_long_watched_values_leave_a_script_its_room() -> None:
+    keys = [f"{{t}}{number}" for number in range(8)]
+    async with redis_cluster(1) as c:
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
+            for key in keys:
+                assert await client("SETRANGE", key, 9 << 20, "v") == (9 << 20) + 1
+            script = ["EVAL", "return redis.call('set', KEYS[1], 1)", 1, "{t}short"]
+            assert (await client.pipeline([["WATCH", *keys], ["MULTI"], script, ["EXEC"]]))[-1] == ["OK"]
 
 
 async def test_a_script_reads_no_more_at_once_than_a_client() -> None:

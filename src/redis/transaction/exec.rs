@@ -1,6 +1,8 @@
 //! Runs the commands of a transaction. Those on values run together, and its messages go out after them. A command that
 //! looks at all keys, or a script, parts a transaction in two. All watched keys are checked with the first part, and each
-//! again by the later parts that use its slot, until one of them has written it.
+//! again by the later parts that use it or write to its slot, until one of them has written it.
+use std::collections::BTreeMap;
+
 use tokio::task::coop::consume_budget;
 
 use super::QueuedCommand;
@@ -19,7 +21,7 @@ const SHORT_ANSWER_BYTES: usize = 256;
 const NOT_PUBLISHED: Resp =
     Resp::fixed_error("ERR not published, because a command of the transaction has failed");
 const CHANGED_BETWEEN_PARTS: Resp = Resp::fixed_error(
-    "ERR not run, because another client changed a watched key after the first commands of the transaction",
+    "ERR not run, because a watched key has changed after the first commands of the transaction",
 );
 
 /// The answer to `EXEC`.
@@ -77,7 +79,7 @@ impl Exec<'_> {
     /// Runs the commands on values, and then the others.
     async fn run_part(&mut self, part: &[QueuedCommand]) -> Result<(), Halt> {
         let plans = self.plans(part);
-        let guards = self.guards(&plans);
+        let guards = self.guards(part, &plans);
         let ran = run_plans(&self.session.door.parts.store, &plans, &guards).await;
         let PlanAnswers { answers, failure, written } =
             ran.map_err(Halt::Failed)?.ok_or(Halt::Changed)?;
@@ -126,11 +128,21 @@ impl Exec<'_> {
     }
 
     /// The guards of the next part, which has these plans.
-    fn guards(&self, plans: &[ValuePlan]) -> Vec<ValueGuard> {
-        let used = plans.iter().flat_map(ValuePlan::keys);
-        let watched: Vec<_> = match self.answers.is_empty() {
+    fn guards(&self, part: &[QueuedCommand], plans: &[ValuePlan]) -> Vec<ValueGuard> {
+        let watched: BTreeMap<_, _> = match self.answers.is_empty() {
             true => self.watched.iter().collect(),
-            false => watched_beside(&self.watched, used, &self.session.door.parts.store),
+            false => {
+                let writes = part.iter().filter_map(|queued| match queued.command.kind {
+                    CommandKind::Read(_) => Some(false),
+                    CommandKind::Write(_) => Some(true),
+                    _ => None,
+                });
+                let writing = plans.iter().zip(writes).filter(|(_, writes)| *writes);
+                let written = writing.flat_map(|(plan, _)| plan.keys());
+                let beside = watched_beside(&self.watched, written, &self.session.door.parts.store);
+                let used = plans.iter().flat_map(ValuePlan::keys);
+                used.filter_map(|key| self.watched.get_key_value(key)).chain(beside).collect()
+            }
         };
         watched
             .into_iter()

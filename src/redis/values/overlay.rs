@@ -67,9 +67,28 @@ impl ValueOverlay {
         store: &Store,
         keys: impl IntoIterator<Item = &'a ValueKey>,
     ) -> impl Future<Output = Result<(), Resp>> {
+        self.read(store, keys, |state| state)
+    }
+
+    /// The same without their values, for keys that only guard the commit. No step may run after this.
+    pub fn load_versions<'a>(
+        &mut self,
+        store: &Store,
+        keys: impl IntoIterator<Item = &'a ValueKey>,
+    ) -> impl Future<Output = Result<(), Resp>> {
+        self.read(store, keys, |state| ValueState { value: None, ..state })
+    }
+
+    fn read<'a>(
+        &mut self,
+        store: &Store,
+        keys: impl IntoIterator<Item = &'a ValueKey>,
+        kept: fn(ValueState) -> ValueState,
+    ) -> impl Future<Output = Result<(), Resp>> {
         let lacking: BTreeSet<_> = keys.into_iter().filter(|key| self.lacks(key)).collect();
         let lacking = lacking.into_iter().cloned().collect();
-        read_keys(store, lacking, |key, state| {
+        read_keys(store, lacking, move |key, state| {
+            let state = kept(state);
             self.bytes += STEP_BYTES + key.name().len() + length(&state);
             self.keys.insert(key, OverlaidKey { state, written: None });
             self.check_size()
