@@ -23,7 +23,7 @@ const PARTIAL_ROUNDS: u64 = 4;
 #[derive(Clone, Debug, Default)]
 pub struct PlacementCache {
     computed: Vec<(u64, u16, Arc<Placement>)>,
-    /// That of the last view for which the one before didn't serve.
+    /// The last ring that was made. It is kept as long as it fits the views.
     ring: Option<Ring>,
 }
 

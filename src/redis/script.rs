@@ -189,7 +189,7 @@ impl Scripts {
             loaded?;
             if is_free {
                 let (mut trial, reply) = self.try_on(call, values).await?;
-                // Once they are read, they guard the commit.
+                // Watched keys in the slots that the script writes to must guard its commit.
                 let guards = watched_beside(watched, trial.values.written(), &self.store);
                 let guards = guards.into_iter().map(|(key, _)| key);
                 trial.values.load_versions(&self.store, guards).await?;

@@ -17,10 +17,10 @@ use crate::protocol::time::Millis;
 const COMMITS_TOLD_MS: u64 = 100;
 /// How often the owner checks whether joining nodes hold all that they will need.
 const COVERED_MS: u64 = 200;
-/// A joining node that has all is told so again, in case the frame was lost: after so long for each live node, because
-/// they all tell it.
+/// An owner repeats `Covered`, because the frame may be lost. All nodes send it, so the pause grows by this time for each
+/// live node.
 const COVERED_AGAIN_MS_EACH: u64 = 20;
-/// But after this time at the latest.
+/// The longest such pause.
 const COVERED_AGAIN_MS_MAX: u64 = 2_000;
 /// Slots named in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;

@@ -104,13 +104,13 @@ impl Ring {
         Self { nodes, order, firsts: (0..slots).map(first_of).collect() }
     }
 
-    /// The placement of the view that this is the ring of.
+    /// The placement of `view`, from which this ring was made.
     pub fn place_all(&self, view: &View) -> Placement {
         self.place_by(&(0..NOBODY).take(self.nodes.len()).collect::<Vec<_>>(), view)
     }
 
-    /// What [`Placement::compute`] gives, in a fraction of its time. `None` if the ring lacks some of the view, or if most
-    /// of its entries would have to be passed over.
+    /// Returns the same as [`Placement::compute`], but faster. Returns `None` if the ring lacks a member of the view, or if
+    /// the view has fewer than half of the ring's nodes.
     pub fn place(&self, view: &View, slots: u16) -> Option<Placement> {
         let mut members = view.members().iter().zip(0..NOBODY).peekable();
         let number_of = |(name, weight): &(NodeName, u16)| {
@@ -180,7 +180,7 @@ fn sorted_entries(nodes: &[(NodeName, u16)]) -> Vec<RingEntry> {
     entries
 }
 
-/// The first different nodes of some entries, which have `nodes` different ones.
+/// The first different nodes in `entries`. There are `nodes` different ones in all.
 fn row_of(entries: impl Iterator<Item = u16>, nodes: usize) -> Row {
     let (mut row, mut len) = ([NOBODY; PREFERENCE_LEN], 0);
     for node in entries {

@@ -1,6 +1,6 @@
 //! Nodes that have just taken slots from this one, although these belong here. At the end of a split many do so, some
 //! before this node sees them. It claims the slots back once no more are taken. Otherwise it would ask all nodes again and
-//! again, and take a node that it has yet to see for dead.
+//! again, and treat a node as dead only because it doesn't see it yet.
 use std::collections::BTreeSet;
 
 use super::quiet::Quiet;
@@ -22,12 +22,12 @@ impl Takers {
         self.quiet.disturb(nodes, now);
     }
 
-    /// Whether this node leaves a node its slots for now.
+    /// Whether this node still waits before it claims slots back from `node`.
     pub(crate) fn spares(&self, node: Incarnation, now: Millis) -> bool {
         self.nodes.contains(&node) && self.quiet.rests(now).is_some()
     }
 
-    /// Returns until when it does so. Forgets all of them if that is over.
+    /// Returns when the wait ends. If it has ended, forgets all takers.
     pub(super) fn until(&mut self, now: Millis) -> Option<Millis> {
         let until = self.quiet.begins(false, now);
         if until.is_none() {
