@@ -259,7 +259,7 @@ impl Api {
         let Answer::History { publications, position: top } = &*answer else {
             return Err(mismatch(&answer));
         };
-        let bytes = publications.iter().map(Publication::bytes).sum();
+        let bytes = Publication::room_for(publications);
         let publications = self.encoded(&answer, bytes, || results::publications(publications))?;
         Ok(HistoryResult { publications, offset: top.offset, epoch: top.epoch.to_string() })
     }

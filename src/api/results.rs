@@ -76,7 +76,12 @@ impl HistoryResult {
 
 /// The publications of a history as the API shows them.
 pub(super) fn publications(all: &[message::Publication]) -> Vec<u8> {
-    encode(all.iter().cloned().map(PublicationJson::from))
+    let mut out = Vec::with_capacity(message::Publication::room_for(all));
+    // Items are made one by one, because all of them would take as much memory again.
+    let items = all.iter().cloned().map(PublicationJson::from);
+    let written = serde_json::Serializer::new(&mut out).collect_seq(items);
+    debug_assert!(written.is_ok(), "a Vec refused bytes");
+    out
 }
 
 /// One publication as the API shows it, as a line.
@@ -90,13 +95,8 @@ pub(super) fn line(one: message::Publication) -> Vec<u8> {
 pub(super) fn presence(clients: &[message::ClientInfo]) -> Vec<u8> {
     let named = clients.iter().cloned().map(|info| (info.client.to_string(), info.into()));
     let named: BTreeMap<String, ClientJson> = named.collect();
-    serde_json::to_vec(&named).unwrap_or_default()
-}
-
-/// A list in JSON. Items are made one by one, because all of them would take as much memory again.
-fn encode<T: Serialize>(items: impl Iterator<Item = T>) -> Vec<u8> {
-    let mut out = Vec::new();
-    let written = serde_json::Serializer::new(&mut out).collect_seq(items);
+    let mut out = Vec::with_capacity(message::ClientInfo::room_for(clients));
+    let written = serde_json::to_writer(&mut out, &named);
     debug_assert!(written.is_ok(), "a Vec refused bytes");
     out
 }

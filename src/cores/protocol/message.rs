@@ -14,6 +14,8 @@ pub const DATA_BYTES_MAX: usize = 64 * 1024;
 pub const TAG_BYTES_MAX: usize = 4096;
 /// Most bytes that a publication takes in a frame beside its content: names, times, lengths.
 pub const PUBLICATION_BYTES: usize = 160;
+/// Further bytes of a client in a presence as JSON, which names its id twice.
+const LISTED_BYTES: usize = 100;
 
 /// The client that published something or is present in a channel.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -32,6 +34,11 @@ impl ClientInfo {
     /// Most bytes that it takes in a frame.
     pub fn bytes(&self) -> usize {
         self.user.len() + self.conn_info.len() + self.chan_info.len() + 48
+    }
+
+    /// Bytes to reserve for an answer that lists these clients. See [`Publication::room_for`].
+    pub fn room_for(clients: &[Self]) -> usize {
+        clients.iter().map(|client| client.bytes() + LISTED_BYTES).sum()
     }
 }
 
@@ -81,6 +88,12 @@ impl Publication {
     /// Most bytes that it takes in a frame.
     pub fn bytes(&self) -> usize {
         self.message.bytes() + PUBLICATION_BYTES
+    }
+
+    /// Bytes to reserve for an answer that lists these publications. A buffer that grows is copied several times, and the
+    /// blocks that it leaves stay with the process for a moment.
+    pub fn room_for(publications: &[Self]) -> usize {
+        publications.iter().map(Self::bytes).sum()
     }
 
     /// Its position in the stream.

@@ -24,9 +24,10 @@ impl Format {
 
     /// The rest behind [`Self::begin_presence`]: the clients that are subscribed.
     pub fn end_presence(self, clients: &[ClientInfo]) -> Vec<u8> {
+        let mut end = Vec::with_capacity(ClientInfo::room_for(clients));
         match self {
             Self::Json => {
-                let mut end = b",\"presence\":{\"presence\":".to_vec();
+                end.extend_from_slice(b",\"presence\":{\"presence\":");
                 json::object(&mut end, |object| {
                     for info in clients {
                         object.field(&info.client.to_string());
@@ -34,19 +35,17 @@ impl Format {
                     }
                 });
                 end.extend_from_slice(b"}}");
-                end
             }
             Self::Protobuf => {
-                let mut end = Vec::new();
                 for info in clients {
                     Encoder(&mut end).message(("presence", 1), |entry| {
                         entry.display(("key", 1), info.client);
                         entry.message(("value", 2), |value| client_info(value, info));
                     });
                 }
-                end
             }
         }
+        end
     }
 
     /// Appends the beginning of a history reply to the messages of a frame. `position` is the stream's top, and
@@ -67,21 +66,17 @@ impl Format {
 
     /// The rest behind [`Self::begin_history`]: the publications, in the order asked for.
     pub fn end_history(self, publications: &[Publication]) -> Vec<u8> {
+        let mut end = Vec::with_capacity(Publication::room_for(publications));
         match self {
             Self::Json => {
-                let mut end = Vec::new();
                 Object::go_on(&mut end).list("publications", publications, |to, publication| {
                     PublicationFields::from(publication).write(to);
                 });
                 end.extend_from_slice(b"}}");
-                end
             }
-            Self::Protobuf => {
-                let mut end = Vec::new();
-                write_publications(&mut Encoder(&mut end), 1, publications);
-                end
-            }
+            Self::Protobuf => write_publications(&mut Encoder(&mut end), 1, publications),
         }
+        end
     }
 }
 

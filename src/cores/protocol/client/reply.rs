@@ -30,6 +30,9 @@ impl Format {
 
     /// Appends a reply to the messages of a frame.
     pub fn reply(self, frame: &mut Vec<u8>, id: u32, reply: &ClientReply<'_>) {
+        if let ClientReply::Subscribe(result) = reply {
+            frame.reserve(Publication::room_for(result.publications));
+        }
         match self {
             Self::Json => json::append(frame, |message| reply.write(id, message)),
             Self::Protobuf => protobuf::append(frame, |message| reply.write(id, message)),
