@@ -54,6 +54,7 @@ async def test_a_client_that_fills_streams_takes_no_node_down() -> None:
             await eventually(copied(c), 15, "two nodes hold everything")
             await read_back(c.running, filler.taken)
         assert c[0].running and c[1].running
+        print(f"at most {max(gauge.most.values()) >> 20} MiB")
         assert max(gauge.most.values()) < MEMORY_MAX - PROGRAM, gauge.most
 
 
@@ -106,6 +107,7 @@ async def test_no_kind_of_input_outgrows_the_limit() -> None:
                     if kind.strangers:
                         await late_guest(c[0])
                 most = max(gauge.most.values())
+                print(f"{name}: {most >> 20} MiB")
                 assert most < MEMORY_MAX, f"{name}: {most >> 20} MiB"
     finally:
         await backend.stop()

@@ -12,6 +12,11 @@ REQUESTS = 60
 # Half a megabyte a channel: as much as one answer carries.
 PUBLICATIONS = 8
 DATA = "x" * 60_000
+# A client is sent at most three answers ahead.
+KEPT_MAX = SILENT * 3 * (PUBLICATIONS * len(DATA) + 1024)
+GROWTH_MAX = KEPT_MAX + 8 * MIB
+# The allocator fills areas of this size. When it begins one, what is free in the last waits until it is given back.
+AREA = 32 * MIB
 DROPPING = """
 [namespaces.board]
 allow_subscribe = true
@@ -60,8 +65,10 @@ async def test_answers_that_nobody_reads_take_little_memory() -> None:
             await c[0].publish_until_acknowledged("chat:witness", n)
             await witness.events.next("publication", channel="chat:witness", data=n)
             most = max(most, c[0].memory_bytes())
+            assert await c[0].counter("orbweb_memory_unsent") <= KEPT_MAX
         print(f"grew by {(most - before) / MIB:.0f} MiB")
-        assert most - before < 60 * MIB
+        assert most - before < GROWTH_MAX + AREA
+        await eventually(lambda: c[0].memory_bytes() - before < GROWTH_MAX, 1, "what is free has gone back")
         assert await c[0].counter("orbweb_gateway_reads_delayed_total") > 0
         assert await c[0].counter("orbweb_gateway_closed_slow_total") == 0
         # A client that reads again gets all its answers, in the order in which it asked.
