@@ -151,9 +151,9 @@ async def test_a_signal_that_comes_twice_at_once_counts_once():
         # A paused peer can't take the slots over, and is missed only after half a second.
         c[0].pause()
         try:
-            began = time.monotonic()
             c[1].terminate()
             await eventually(lambda: "node.leaving" in c[1].log, 5, "the drain began")
+            began = time.monotonic()
             c[1].terminate()
             c[1].process.send_signal(signal.SIGHUP)
             # A node waits 10 s for one that vanished. After 2 s, the next signal is another request.

@@ -197,7 +197,8 @@ class Node:
     def kill(self):
         """SIGKILL: the node can't react to it."""
         self.process.send_signal(signal.SIGKILL)
-        self.process.wait(5)
+        # With a timeout Python would poll, in pauses that add to what tests measure.
+        self.process.wait()
 
     def terminate(self):
         """SIGTERM: the node is asked to drain."""
