@@ -43,6 +43,9 @@ pub struct Pending {
     to: Destination,
     body: Body,
     since: Millis,
+    was_sent: bool,
+    /// Whether it was sent to more than one node.
+    pub is_moved: bool,
 }
 
 /// The operations of one slot.
@@ -136,7 +139,15 @@ impl Operations {
         self.waiting.insert(slot);
         queue.last += 1;
         let number = queue.last;
-        queue.pending.push_back(Pending { number, request, to, body, since: now });
+        queue.pending.push_back(Pending {
+            number,
+            request,
+            to,
+            body,
+            since: now,
+            was_sent: false,
+            is_moved: false,
+        });
         Some(number)
     }
 
@@ -177,25 +188,31 @@ impl Operations {
             }
         }
         if changed {
-            queue.pending.iter_mut().for_each(|pending| pending.body.note_moved());
+            for pending in queue.pending.iter_mut().filter(|pending| pending.was_sent) {
+                pending.is_moved = true;
+                pending.body.note_moved();
+            }
         }
         let lowest = queue.pending.front().map_or(queue.last + 1, |first| first.number);
         let highest = queue.pending.back().map_or(0, |last| last.number);
         if !matches!(part, OperationsToSend::From(number) if number > lowest) {
             queue.sent = now;
         }
-        let due = queue.pending.iter().filter(|pending| match part {
+        let due = queue.pending.iter_mut().filter(|pending| match part {
             OperationsToSend::From(number) => pending.number >= number,
             OperationsToSend::Ends => pending.number == lowest || pending.number == highest,
         });
-        due.map(|pending| Operation {
-            slot,
-            epoch,
-            lowest,
-            number: pending.number,
-            channel: pending.to.channel.clone(),
-            options: pending.to.options,
-            body: pending.body.clone(),
+        due.map(|pending| {
+            pending.was_sent = true;
+            Operation {
+                slot,
+                epoch,
+                lowest,
+                number: pending.number,
+                channel: pending.to.channel.clone(),
+                options: pending.to.options,
+                body: pending.body.clone(),
+            }
         })
         .collect()
     }

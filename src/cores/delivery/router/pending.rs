@@ -94,7 +94,13 @@ impl Operations {
             }
         };
         if let Some(pending) = self.take(slot, number, context.now) {
-            context.reply(pending.request, reply);
+            match reply {
+                // One node has refused it, and another one may apply it.
+                Reply::Failed(_) if pending.is_moved => {
+                    context.fail(pending.request, ErrorCode::Internal)
+                }
+                reply => context.reply(pending.request, reply),
+            }
         }
     }
 

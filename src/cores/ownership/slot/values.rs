@@ -77,8 +77,7 @@ impl OwnedValues<'_, '_> {
                 return Some(Outcome::NotOwner(None));
             }
         } else if let Some(code) = self.refuses(&request, cx) {
-            // An earlier owner may have run it, and may come back with the result.
-            return Some(Outcome::Failed(if moved { ErrorCode::Internal } else { code }));
+            return Some(Outcome::Failed(code));
         }
         let (epoch, index) = self.0.notes.peek_index(self.0.epoch);
         let mut run = ValueRun::new(self.table(), Stamp { epoch, index }, cx.now);

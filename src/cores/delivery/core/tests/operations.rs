@@ -1,6 +1,7 @@
 //! Operations on owners: each is done once, and answered when enough nodes hold it, within limits.
 use super::*;
 use crate::protocol::ids::Epoch;
+use crate::protocol::peer::Outcome;
 use crate::protocol::peer::{Body, Operation, SlotDigest};
 use crate::protocol::version::key_of;
 
@@ -480,4 +481,22 @@ fn a_follower_that_was_held_up_leaves_showing_to_the_owner() {
     mesh.run(2_000);
     assert_eq!(mesh.publications(), [(follower, "1".to_owned())]);
     assert_eq!(mesh.handed, [follower]);
+}
+
+#[test]
+fn a_refusal_is_certain_only_if_no_other_node_got_the_operation() {
+    for (moves, told) in [(false, ErrorCode::NoMemory), (true, ErrorCode::Internal)] {
+        let mut mesh = Mesh::new();
+        let [owner, heir, gateway] = mesh.roles();
+        mesh.lost = |frame| matches!(frame, PeerFrame::Operation(_));
+        let request = mesh.begin(gateway, alice(), publication("1"));
+        if moves {
+            mesh.show(&[gateway], &[heir, gateway], &[]);
+        }
+        let (slot, outcome) = (alice().slot(SLOTS), Outcome::Failed(ErrorCode::NoMemory));
+        let frames = vec![PeerFrame::Result { slot, number: 1, outcome }];
+        mesh.tell(gateway, Event::Frames { from: owner, frames });
+        let reply = mesh.replies.get(&request);
+        assert!(matches!(reply, Some(Reply::Failed(code)) if *code == told), "{reply:?}");
+    }
 }
