@@ -44,6 +44,10 @@ rules! {
     ClaimWhenQuiet = "claim-when-quiet",
     /// Only nodes that matter to a former owner tell it that its epoch is over.
     FewFence = "few-fence",
+    /// The winner of a claim tells only nodes that the slots concern.
+    FewOwned = "few-owned",
+    /// An answer to a claim names the live nodes unless the claimant sees the same ones.
+    NameOtherNodes = "name-other-nodes",
     /// A stream's epoch changes with the first publication after a change of owner.
     NewEpoch = "new-epoch",
     /// An epoch names the incarnation that claimed it.

@@ -28,15 +28,22 @@ const PUBLISH_EVERY_MS: u64 = 5;
 const ROUND_MS: u64 = 100;
 /// How likely a node learns in a round what is new.
 const HEARS: f64 = 0.5;
-/// I16: how many frames a node may send for one change, on average, and how many more for each node of the cluster.
-const FRAMES_MAX: u64 = 600;
-const FRAMES_MAX_EACH: u64 = 8;
+/// I16: how many frames a node may send for the start, and for any other change.
+const START_FRAMES: FrameLimit = FrameLimit { base: 30, for_each_node: 3 };
+const CHANGE_FRAMES: FrameLimit = FrameLimit { base: 600, for_each_node: 8 };
 /// At the start, nodes come in so many groups, one in each round.
 const GROUPS: usize = 15;
 /// How long a change may take.
 const CONVERGED_WITHIN_MS: u64 = 60_000;
 /// How long it takes until both halves notice that they are cut apart.
 const CUT_NOTICED_MS: u64 = 600;
+
+/// A limit on the frames that a node sends, on average.
+#[derive(Clone, Copy)]
+struct FrameLimit {
+    base: u64,
+    for_each_node: u64,
+}
 
 /// The traffic between nodes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -117,7 +124,7 @@ pub(crate) fn grow(nodes: usize, seed: u64) -> anyhow::Result<Growth> {
 impl GrowingCluster {
     fn grow(mut self) -> anyhow::Result<Growth> {
         let nodes = self.world.swarm.nodes;
-        let start = self.change("start in 15 groups", |cluster| {
+        let start = self.change("start in 15 groups", START_FRAMES, |cluster| {
             for number in 0..nodes {
                 cluster.world.start(number, number == 0)?;
                 if number * GROUPS / nodes != (number + 1) * GROUPS / nodes {
@@ -150,21 +157,22 @@ impl GrowingCluster {
         self.pass(REST_MS)?;
 
         let dies = self.world.up()[self.world.random.random_range(0..nodes)];
-        let death = self.change("death of a node", |cluster| {
+        let death = self.change("death of a node", CHANGE_FRAMES, |cluster| {
             cluster.world.remove(dies);
             Ok(())
         })?;
         self.pass(REST_MS)?;
-        let join = self.change("join of a node", |it| it.world.start(nodes, false).map(drop))?;
+        let join = self
+            .change("join of a node", CHANGE_FRAMES, |it| it.world.start(nodes, false).map(drop))?;
         self.pass(REST_MS)?;
-        let cut = self.change("cut into halves", |cluster| {
+        let cut = self.change("cut into halves", CHANGE_FRAMES, |cluster| {
             cluster.cut(true)?;
             cluster.world.advance(cluster.world.now + CUT_NOTICED_MS)?;
             cluster.halved = true;
             Ok(())
         })?;
         self.pass(REST_MS)?;
-        let end = self.change("end of the cut", |cluster| {
+        let end = self.change("end of the cut", CHANGE_FRAMES, |cluster| {
             cluster.cut(false)?;
             // Of two halves, none is the greater one, so the nodes of neither must wait outside the view.
             cluster.halved = false;
@@ -185,6 +193,7 @@ impl GrowingCluster {
     fn change(
         &mut self,
         name: &'static str,
+        limit: FrameLimit,
         what: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<Change> {
         let (began, clock) = (self.world.now, Instant::now());
@@ -201,7 +210,7 @@ impl GrowingCluster {
                     let nodes = self.world.nodes.len() as u64;
                     let frames = sent.frames / nodes;
                     anyhow::ensure!(
-                        frames <= FRAMES_MAX + nodes * FRAMES_MAX_EACH,
+                        frames <= limit.base + nodes * limit.for_each_node,
                         "I16: the {name} cost each of {nodes} nodes {frames} frames"
                     );
                     return Ok(Change { name, virtual_ms, claims, sent, took_ms });

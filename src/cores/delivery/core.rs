@@ -155,11 +155,12 @@ impl Core {
             tally.note(&frame);
         }
         let frame = match frame {
-            PeerFrame::Prepare { claim, attempt, slots } => {
+            PeerFrame::Prepare { claim, attempt, slots, live } => {
                 let interests = self.router.interests();
                 let interest = |slot: Slot| interests.of(slot);
-                let question = (claim, attempt);
-                return self.ownership.handle_prepare(from, question, &slots, interest, now, out);
+                let (question, here) =
+                    ((claim, attempt, live), (interest, self.router.awaits_owner(&slots)));
+                return self.ownership.handle_prepare(from, question, &slots, here, now, out);
             }
             PeerFrame::Replicate { tails } => {
                 let interests = self.router.interests();

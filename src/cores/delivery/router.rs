@@ -187,6 +187,14 @@ impl Router {
         None
     }
 
+    /// Whether [`Self::handle_owned`] may have something to send for these slots.
+    pub fn awaits_owner(&self, ranges: &[RangeTerm]) -> bool {
+        let told = self.subscriptions.comparisons.told();
+        let mut slots =
+            self.operations.slots().into_iter().chain(self.questions.slots()).chain(told);
+        slots.any(|slot| is_within(ranges, slot))
+    }
+
     /// Sends the new owner of slots what waits for them.
     pub fn handle_owned(
         &mut self,
@@ -194,7 +202,7 @@ impl Router {
         ranges: &[RangeTerm],
         context: &mut Context<'_>,
     ) {
-        let within = |slot: Slot| ranges.iter().any(|range| range.slots.contains(slot));
+        let within = |slot: Slot| is_within(ranges, slot);
         for slot in self.operations.slots().into_iter().filter(|slot| within(*slot)) {
             self.operations.send_to(from, slot, OperationsToSend::From(0), context);
         }
@@ -231,6 +239,10 @@ impl Router {
         self.questions.send_due(context);
         comparisons.tick(interests, context);
     }
+}
+
+fn is_within(ranges: &[RangeTerm], slot: Slot) -> bool {
+    ranges.iter().any(|range| range.slots.contains(slot))
 }
 
 /// The client as the owner of an inbox must know it, if the operator's backend is told of each connection.

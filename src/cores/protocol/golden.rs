@@ -430,7 +430,7 @@ fn ownership() -> Vec<PeerFrame> {
     let followed = FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true };
     vec![
         PeerFrame::Owned { slots: vec![range], yours: true },
-        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range] },
+        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live: None },
         PeerFrame::Promise(ClaimAnswer {
             claim: 4,
             attempt: 1,
@@ -441,6 +441,7 @@ fn ownership() -> Vec<PeerFrame> {
             live: vec![NODE],
             vanished: vec![Vanished { node: NODE, ago_ms: 900 }],
             last: true,
+            brief: None,
         }),
         PeerFrame::Pull { claim: 4, pull: 6, slots: vec![SlotTops { slot, streams: vec![top] }] },
         PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![slot_copy()], last: true },
@@ -495,6 +496,19 @@ fn ownership() -> Vec<PeerFrame> {
         PeerFrame::GatewayWorker { letter: Bytes::from_static(b"letter") },
         PeerFrame::Question { number: 14, question: Bytes::from_static(b"\"survey\"") },
         PeerFrame::Bus { letter: Bytes::from_static(b"letter") },
+        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live: Some(0xfeed) },
+        PeerFrame::Promise(ClaimAnswer {
+            claim: 4,
+            attempt: 1,
+            part: 0,
+            rejected: vec![],
+            digests: vec![],
+            interest: vec![],
+            live: vec![],
+            vanished: vec![],
+            last: true,
+            brief: Some(BriefAnswer { sees_same: true, is_unconcerned: false }),
+        }),
     ]
 }
 

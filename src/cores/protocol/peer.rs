@@ -22,7 +22,7 @@ use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use super::message::{ClientInfo, Message, Publication};
 use super::packed;
 pub use change::{Change, FollowedSlot, SlotTail, TailAck};
-pub use claim::{ClaimAnswer, Vanished};
+pub use claim::{BriefAnswer, ClaimAnswer, Vanished};
 pub use copy::{
     DroppedSide, EntryCopy, EpochStart, FieldCopy, KeyCopy, LooseCopy, LoosePublication, RareCopy,
     Removal, RemovedCopy, Side, SideEpoch, SideName, SidesCopy, SlotCopy, StreamCopy, TakenEpoch,
@@ -189,7 +189,7 @@ pub enum PeerFrame {
         slots: Vec<ComparedSlot>,
     },
     /// The sender owns these slots: the receiver can send what waits for their owner. Owners tell this to all
-    /// nodes, on the data lane or the control lane.
+    /// nodes that it may concern, on the data lane or the control lane.
     Owned {
         /// The slots, with the terms of the sender's epochs.
         slots: Vec<RangeTerm>,
@@ -208,6 +208,9 @@ pub enum PeerFrame {
         attempt: u32,
         /// The slots, with the terms claimed.
         slots: Vec<RangeTerm>,
+        /// A hash of the nodes that lived for the claimant when it began. It allows a [`BriefAnswer`] (version 4).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        live: Option<u64>,
     },
     /// A part of the answer to `Prepare` (data lane).
     Promise(ClaimAnswer),

@@ -1,4 +1,5 @@
 //! The cores of a few nodes; a test may lose their frames.
+mod claims;
 mod copies;
 mod events;
 mod found;
@@ -82,8 +83,11 @@ struct Mesh {
     drained: Vec<Incarnation>,
     /// Nodes to which owners sent publications.
     handed: Vec<Incarnation>,
+    /// Nodes that were told of a new owner.
+    announced: Vec<Incarnation>,
     /// How many nodes are to hold each slot.
     copies: u8,
+    has_older_nodes: bool,
 }
 
 impl Mesh {
@@ -111,7 +115,9 @@ impl Mesh {
             batches: vec![],
             drained: vec![],
             handed: vec![],
+            announced: vec![],
             copies,
+            has_older_nodes: false,
         };
         mesh.see(&nodes);
         mesh.run(500);
@@ -142,7 +148,7 @@ impl Mesh {
             live,
             copies,
             serving,
-            has_older_nodes: false,
+            has_older_nodes: self.has_older_nodes,
         };
         for node in to {
             let mut outlook = outlook.clone();
@@ -160,8 +166,10 @@ impl Mesh {
             for action in actions {
                 match action {
                     Action::Send(Sending { to, frame, .. }) if !(self.lost)(&frame) => {
-                        if matches!(frame, PeerFrame::Deliver { .. }) {
-                            self.handed.extend(&to);
+                        match frame {
+                            PeerFrame::Deliver { .. } => self.handed.extend(&to),
+                            PeerFrame::Owned { .. } => self.announced.extend(&to),
+                            _ => {}
                         }
                         queue.extend(to.into_iter().map(|to| {
                             (to, Event::Frames { from: node, frames: vec![frame.clone()] })
@@ -207,6 +215,18 @@ impl Mesh {
                 }
             }
         }
+    }
+
+    /// Hands a frame of one node to another, and returns what that sends.
+    fn sent(&mut self, to: Incarnation, from: Incarnation, frame: PeerFrame) -> Vec<PeerFrame> {
+        let core = self.cores.get_mut(&to).expect("a node");
+        let mut actions = Vec::new();
+        core.handle(Event::Frames { from, frames: vec![frame] }, Millis(self.now), &mut actions);
+        let frames = actions.into_iter().filter_map(|action| match action {
+            Action::Send(Sending { frame, .. }) => Some(frame),
+            _ => None,
+        });
+        frames.collect()
     }
 
     fn run(&mut self, ms: u64) {

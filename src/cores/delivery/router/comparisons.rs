@@ -40,6 +40,11 @@ impl Comparisons {
         self.told.insert(slot);
     }
 
+    /// The slots in which owners may believe that this node has interest.
+    pub(super) fn told(&self) -> impl Iterator<Item = Slot> {
+        self.told.iter().copied()
+    }
+
     /// Notes that interest in a slot has ended.
     pub(super) fn note_end(&mut self, slot: Slot, now: Millis) {
         self.late.insert(slot, now + LATE_MS);

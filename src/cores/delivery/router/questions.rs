@@ -315,6 +315,11 @@ impl Questions {
         }
     }
 
+    /// The slot of each question that waits.
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.waiting.values().map(|question| question.to.slot)
+    }
+
     /// Sends the questions about some slots to their new owner.
     pub(super) fn send_to(
         &mut self,

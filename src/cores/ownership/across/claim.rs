@@ -7,6 +7,7 @@ mod answer;
 mod asked;
 mod backoff;
 mod outdated;
+mod question;
 mod quiet;
 mod silence;
 mod takers;
@@ -20,19 +21,19 @@ use rand::rngs::StdRng;
 use super::pull::Pulls;
 use super::slots::Slots;
 use crate::mutant::{Rule, without};
-use crate::ownership::cluster::departures::{Departures, INCOMPLETE_MS, Missing};
+use crate::ownership::cluster::departures::{INCOMPLETE_MS, Missing};
+use crate::ownership::cluster::outlook::Outlook;
 use crate::ownership::cluster::ranges::ranges_by_term;
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::host::SlotHost;
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::state::{Role, SlotState};
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
-use crate::protocol::peer::{
-    ClaimAnswer, Lane, PeerFrame, RangeTerm, SlotDigest, SlotEpoch, SlotInterest, SlotTops,
-};
+use crate::protocol::peer::{ClaimAnswer, SlotDigest, SlotEpoch, SlotInterest, SlotTops};
 use crate::protocol::time::Millis;
 use asked::AskedNode;
 use backoff::Backoff;
+use question::ClaimQuestion;
 use quiet::Quiet;
 use takers::Takers;
 
@@ -49,8 +50,7 @@ const PULL_NAMES: usize = 10_000;
 pub(crate) struct Claim {
     /// The claimed slots, without those that were lost meanwhile.
     slots: BTreeSet<Slot>,
-    /// The slots that every node is asked to promise, with their terms.
-    prepare: Vec<RangeTerm>,
+    question: ClaimQuestion,
     asked: BTreeMap<Incarnation, AskedNode>,
     /// Members that this node saw vanish, and so didn't ask, although answers name them as living.
     passed_over: BTreeSet<Incarnation>,
@@ -62,6 +62,27 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
+    fn ask(&mut self, node: Incarnation, outlook: &Outlook, now: Millis, out: &mut Out) {
+        self.asked.insert(node, AskedNode::new(now));
+        self.passed_over.remove(&node);
+        self.question.send(node, 0, outlook, out);
+    }
+
+    /// Also asks the nodes of `live` that weren't asked yet, except those that this node saw vanish.
+    fn learn_of(&mut self, live: &[Incarnation], host: &SlotHost, now: Millis, out: &mut Out) {
+        if self.won.is_some() {
+            return;
+        }
+        for node in live.iter().copied() {
+            if host.departures.has_member(node) && !without(Rule::NamedMayHold) {
+                self.passed_over.insert(node);
+            }
+            if !self.asked.contains_key(&node) && !host.departures.has(node) {
+                self.ask(node, &host.outlook, now, out);
+            }
+        }
+    }
+
     /// How many nodes have promised, this one included.
     fn promised(&self) -> usize {
         self.asked.values().filter(|asked| asked.promised).count()
@@ -125,43 +146,10 @@ impl Claims {
         self.due = Some(now);
     }
 
-    fn ask(&mut self, number: u64, node: Incarnation, now: Millis, out: &mut Out) {
-        let Some(claim) = self.open.get_mut(&number) else { return };
-        claim.asked.insert(node, AskedNode::new(now));
-        claim.passed_over.remove(&node);
-        let (attempt, slots) = (0, claim.prepare.clone());
-        out.send(node, Lane::Control, PeerFrame::Prepare { claim: number, attempt, slots });
-    }
-
     /// Gives up a slot of a claim.
     pub(crate) fn leave(&mut self, number: u64, slot: Slot) {
         if let Some(claim) = self.open.get_mut(&number) {
             claim.slots.remove(&slot);
-        }
-    }
-
-    /// Also asks the nodes of `live` that weren't asked yet, except those that this node saw vanish.
-    fn learn_of(
-        &mut self,
-        number: u64,
-        live: &[Incarnation],
-        departures: &Departures,
-        (now, out): (Millis, &mut Out),
-    ) {
-        let Some(claim) = self.open.get_mut(&number) else { return };
-        if claim.won.is_some() {
-            return;
-        }
-        if !without(Rule::NamedMayHold) {
-            claim.passed_over.extend(live.iter().filter(|node| departures.has_member(**node)));
-        }
-        let unknown: Vec<Incarnation> = live
-            .iter()
-            .filter(|node| !claim.asked.contains_key(node) && !departures.has(**node))
-            .copied()
-            .collect();
-        for node in unknown {
-            self.ask(number, node, now, out);
         }
     }
 
@@ -194,6 +182,21 @@ impl Claims {
         let asked = self.open.get_mut(&number).and_then(|claim| claim.asked.get_mut(&from));
         if let Some(asked) = asked {
             asked.pulls.remove(&pull);
+        }
+    }
+
+    /// Ends a claim that was won. No further answer counts. `missing`: which nodes are missing now, if all have answered.
+    fn end(&mut self, number: u64, missing: Option<Missing>, slots: &mut Slots) {
+        let Some(claim) = self.open.remove(&number) else { return };
+        for slot in claim.slots {
+            let Some(owned) = slots.get_mut(slot).and_then(SlotState::owner_mut) else {
+                continue;
+            };
+            // If the slot was lost since and won again, the later claim still waits for nodes.
+            if claim.won == Some(owned.won) {
+                owned.unheard = vec![];
+            }
+            owned.missing = missing.unwrap_or(owned.missing);
         }
     }
 }
@@ -246,15 +249,18 @@ impl Ownership {
                 self.node.owed.fence(before.owner, *slot, epoch);
             }
         }
-        let (prepare, asked) = (ranges_by_term(claimed), BTreeMap::new());
-        let received = self.node.parked.received();
-        let passed_over = BTreeSet::new();
-        let claim =
-            Claim { slots: due, prepare, asked, passed_over, begun: now, received, won: None };
+        let outlook = &self.node.outlook;
+        let mut claim = Claim {
+            slots: due,
+            question: ClaimQuestion::new(number, ranges_by_term(claimed), outlook),
+            asked: BTreeMap::new(),
+            passed_over: BTreeSet::new(),
+            begun: now,
+            received: self.node.parked.received(),
+            won: None,
+        };
+        outlook.live.iter().for_each(|node| claim.ask(*node, outlook, now, out));
         self.claims.open.insert(number, claim);
-        for node in self.node.outlook.live.iter().copied() {
-            self.claims.ask(number, node, now, out);
-        }
     }
 
     /// Takes a part of a node's answer to a claim.
@@ -272,8 +278,12 @@ impl Ownership {
         for SlotEpoch { slot, epoch } in answer.rejected {
             self.lose(number, slot, epoch, now, out);
         }
+        let brief = answer.brief.unwrap_or_default();
+        if let Some(claim) = self.claims.open.get_mut(&number) {
+            let same = if brief.sees_same { &claim.question.live[..] } else { &[] };
+            claim.learn_of(&[same, &answer.live].concat(), &self.node, now, out);
+        }
         let SlotHost { me, departures, outlook, .. } = &mut self.node;
-        self.claims.learn_of(number, &answer.live, departures, (now, out));
         departures.hear(&answer.vanished, (*me, outlook), now);
         let digests: BTreeMap<Slot, SlotDigest> =
             answer.digests.iter().map(|digest| (digest.slot, *digest)).collect();
@@ -303,6 +313,7 @@ impl Ownership {
         (asked.heard, asked.tries) = (now, 0);
         asked.note_part(answer.attempt, answer.part, answer.last);
         asked.pulls.extend(pulls);
+        asked.is_unconcerned = brief.is_unconcerned;
         let (won, promised) = (claim.won.is_some(), asked.promised);
         for SlotInterest { slot, channels } in answer.interest {
             let Some(state) = self.slots.get_mut(slot) else { continue };
@@ -353,25 +364,12 @@ impl Ownership {
                 // None of the nodes that were asked holds anything that isn't known here.
                 let copies = self.node.outlook.copies_wanted();
                 let missing = self.node.departures.missing(copies, &claim.passed_over, now);
-                self.end_claim(number, Some(missing));
+                self.claims.end(number, Some(missing), &mut self.slots);
             }
-            Some(won) if now.since(won) > INCOMPLETE_MS => self.end_claim(number, None),
+            Some(won) if now.since(won) > INCOMPLETE_MS => {
+                self.claims.end(number, None, &mut self.slots);
+            }
             _ => {}
-        }
-    }
-
-    /// Ends a claim that was won. No further answer counts. `missing`: which nodes are missing now, if all have answered.
-    fn end_claim(&mut self, number: u64, missing: Option<Missing>) {
-        let Some(claim) = self.claims.open.remove(&number) else { return };
-        for slot in claim.slots {
-            let Some(owned) = self.slots.get_mut(slot).and_then(SlotState::owner_mut) else {
-                continue;
-            };
-            // If the slot was lost since and won again, the later claim still waits for nodes.
-            if claim.won == Some(owned.won) {
-                owned.unheard = vec![];
-            }
-            owned.missing = missing.unwrap_or(owned.missing);
         }
     }
 }

@@ -18,14 +18,27 @@ const LOST_SOON_MS: u64 = 10_000;
 impl Ownership {
     /// Promises a slot to another node. If a higher epoch was promised, returns that and changes nothing.
     pub(crate) fn promise_to(&mut self, slot: Slot, epoch: Epoch, now: Millis) -> Option<Epoch> {
+        self.promise_to_claimant(slot, epoch, false, now)
+    }
+
+    /// The same. `asks_all`: the claimant asks every node that lives for this one.
+    pub(super) fn promise_to_claimant(
+        &mut self,
+        slot: Slot,
+        epoch: Epoch,
+        asks_all: bool,
+        now: Millis,
+    ) -> Option<Epoch> {
         let (before, was) = match self.slots.promise(slot, epoch, self.node.me) {
             Promised::Refused(higher) => return Some(higher),
             Promised::Stands => return None,
             Promised::Given { before, was } => (before, was),
         };
         let SlotHost { me, outlook, .. } = &self.node;
+        // A claimant waits for the promise of a node that it asks, and for longer than a lease lasts.
+        let is_asked = asks_all && outlook.lives(before.owner);
         let matters = matches!(was, Role::Follower(_))
-            || outlook.witnesses(before.owner, slot).any(|node| node == *me)
+            || (!is_asked && outlook.witnesses(before.owner, slot).any(|node| node == *me))
             || without(Rule::FewFence);
         if before != Epoch::NONE && matters {
             // The old owner may hear of this from nobody else. It counts on its followers and witnesses, so these tell

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use xxhash_rust::xxh3::Xxh3;
+
 use crate::mutant::{Rule, without};
 use crate::ownership::cluster::placement::Placement;
 use crate::ownership::cluster::serving::Serving;
@@ -32,7 +34,8 @@ pub struct Outlook {
     pub copies: u8,
     /// Whether this node may claim and acknowledge, and with how many copies.
     pub serving: Serving,
-    /// Whether a member speaks only version 3 of the frames, which has no values. Requests about them are refused then.
+    /// Whether a member speaks only version 3 of the frames, which has no values and no brief answers to claims.
+    /// Requests about values are refused then.
     pub has_older_nodes: bool,
 }
 
@@ -40,6 +43,18 @@ impl Outlook {
     /// Whether a node is alive.
     pub fn lives(&self, node: Incarnation) -> bool {
         self.live.contains(&node)
+    }
+
+    /// Identifies the set of live nodes.
+    pub(crate) fn live_hash(&self) -> u64 {
+        let mut hash = Xxh3::new();
+        self.live.iter().for_each(|node| hash.update(&node.0.to_le_bytes()));
+        hash.digest()
+    }
+
+    /// Whether a node is known to speak a later version of the frames than 3.
+    pub(crate) fn is_newer(&self, node: Incarnation) -> bool {
+        !self.has_older_nodes && self.lives(node)
     }
 
     /// Whether a node wants to enter the view.

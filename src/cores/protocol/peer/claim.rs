@@ -19,12 +19,25 @@ pub struct ClaimAnswer {
     pub digests: Vec<SlotDigest>,
     /// The sender's interest in the slots.
     pub interest: Vec<SlotInterest>,
-    /// Live nodes as the sender sees them.
+    /// Live nodes as the sender sees them, and gateways that it has served. See [`BriefAnswer::sees_same`].
     pub live: Vec<Incarnation>,
     /// Members that it saw vanish a moment ago.
     pub vanished: Vec<Vanished>,
     /// Whether this is the last part.
     pub last: bool,
+    /// In the last part, if the `Prepare` has allowed it (version 4).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub brief: Option<BriefAnswer>,
+}
+
+/// Says what an answer leaves out, and what the claimant may leave out. In a large cluster, most answers say both.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct BriefAnswer {
+    /// The same nodes live for the sender as for the claimant, so the answer doesn't name them.
+    pub sees_same: bool,
+    /// The sender holds nothing of the slots, and its clients neither want nor wait for anything there. So it needs no
+    /// `Owned` when they are won.
+    pub is_unconcerned: bool,
 }
 
 /// A member that a node has seen vanish.

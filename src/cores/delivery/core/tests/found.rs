@@ -8,18 +8,6 @@ use crate::protocol::peer::{
     SlotInterest, Span, StreamTop,
 };
 
-/// Hands frames of one node to another, and returns what that sends.
-fn sent(mesh: &mut Mesh, to: Incarnation, from: Incarnation, frame: PeerFrame) -> Vec<PeerFrame> {
-    let core = mesh.cores.get_mut(&to).expect("a node");
-    let mut actions = Vec::new();
-    core.handle(Event::Frames { from, frames: vec![frame] }, Millis(mesh.now), &mut actions);
-    let frames = actions.into_iter().filter_map(|action| match action {
-        Action::Send(Sending { frame, .. }) => Some(frame),
-        _ => None,
-    });
-    frames.collect()
-}
-
 #[test]
 fn an_owner_answers_a_gateway_that_has_promised_it_nothing() {
     let mut mesh = Mesh::new();
@@ -52,7 +40,7 @@ fn a_gateway_that_was_shown_more_is_not_set_back_while_others_may_know_the_rest(
         let sets_back = |frame: &PeerFrame| {
             matches!(frame, PeerFrame::Lost { .. } | PeerFrame::DigestAnswer { .. })
         };
-        sent(mesh, owner, gateway, frame).iter().any(sets_back)
+        mesh.sent(owner, gateway, frame).iter().any(sets_back)
     };
     assert!(!told(&mut mesh), "the dead node may come back with what the gateway has seen");
     mesh.run(6_000);
@@ -99,7 +87,7 @@ fn an_owner_places_what_a_copy_has_though_a_stream_in_it_does_not_fit() {
     let slot = alice().slot(SLOTS);
     mesh.publish(third, "1");
     let digest = SlotDigest { slot, digest: 1 };
-    let asked = sent(&mut mesh, owner, holder, PeerFrame::Stray { slots: vec![digest] });
+    let asked = mesh.sent(owner, holder, PeerFrame::Stray { slots: vec![digest] });
     let pull = asked.iter().find_map(|frame| match frame {
         PeerFrame::Pull { pull, .. } => Some(*pull),
         _ => None,
@@ -127,7 +115,7 @@ fn an_owner_places_what_a_copy_has_though_a_stream_in_it_does_not_fit() {
     copies[0].loose.push(LooseCopy { channel: channel.clone(), publication });
     let pull = pull.expect("the owner lacks it");
     let copy = PeerFrame::Pulled { claim: 0, pull, number: 1, copies, last: true };
-    let answers = sent(&mut mesh, owner, holder, copy);
+    let answers = mesh.sent(owner, holder, copy);
     assert!(answers.contains(&PeerFrame::PulledAck { pull, number: 0 }), "it doesn't fit");
     let holding: Holding = holding(&mesh).expect("a copy");
     assert_eq!(holding.stream(&alice()).map(|stream| stream.len()), Some(1));

@@ -208,7 +208,7 @@ fn a_copy_promised_to_somebody_who_never_won_comes_home_all_the_same() {
     assert_eq!(astray(&mesh), 0);
     let (dead, term) = (Incarnation(99), 50);
     let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term }];
-    let prepare = PeerFrame::Prepare { claim: 1, attempt: 1, slots };
+    let prepare = PeerFrame::Prepare { claim: 1, attempt: 1, slots, live: None };
     mesh.lost = |frame| matches!(frame, PeerFrame::Fenced { .. });
     mesh.tell(third, Event::Frames { from: dead, frames: vec![prepare] });
     mesh.run(100);
@@ -512,7 +512,7 @@ fn an_owner_asks_for_no_lease_of_a_slot_that_it_loses_in_the_same_moment() {
         let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
         let read = PeerFrame::Ask { number, slot, epoch, channel, options: OPTIONS, query };
         let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term }];
-        let prepare = PeerFrame::Prepare { claim: 1, attempt: 0, slots };
+        let prepare = PeerFrame::Prepare { claim: 1, attempt: 0, slots, live: None };
         let frames = [read].into_iter().chain(loses.then_some(prepare)).collect();
         let mut actions = Vec::new();
         let core = mesh.cores.get_mut(&owner).expect("a node");

@@ -1,5 +1,5 @@
-//! Owners say which slots they own: to all nodes after a claim, to each node that appears, and regularly to a
-//! node to which such a slot belongs by the placement. So two owners of one slot find each other.
+//! Owners say which slots they own: after a claim to all nodes that it concerns, to each node that appears, and
+//! regularly to a node to which such a slot belongs by the placement. So two owners of one slot find each other.
 use std::collections::BTreeMap;
 
 use super::NO_CLAIM;

@@ -1,14 +1,16 @@
 //! The answering side of a claim. A node that is asked promises the slots, unless it has promised higher
 //! epochs. It says what it holds of them and what its clients want there, and ends its own part in them. The
 //! answer leaves in parts.
+use std::collections::BTreeSet;
 
+use crate::mutant::{Rule, without};
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::audience::{self, Audience, in_parts};
 use crate::ownership::slot::out::Out;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{
-    ChannelInterest, ClaimAnswer, Lane, PeerFrame, RangeTerm, SlotDigest, SlotEpoch, SlotInterest,
-    Vanished,
+    BriefAnswer, ChannelInterest, ClaimAnswer, Lane, PeerFrame, RangeTerm, SlotDigest, SlotEpoch,
+    SlotInterest,
 };
 use crate::protocol::time::Millis;
 
@@ -17,27 +19,30 @@ const ANSWER_SLOTS: usize = 2_048;
 
 impl Ownership {
     /// Answers a claimant: promises slots, and says what is held of them here. `interest` returns what this
-    /// node's own clients want of a slot.
+    /// node's own clients want of a slot. `is_awaited`: something here waits for the owner of one of the slots.
     pub fn handle_prepare(
         &mut self,
         from: Incarnation,
-        (claim, attempt): (u64, u32),
+        (claim, attempt, their_live): (u64, u32, Option<u64>),
         ranges: &[RangeTerm],
-        interest: impl Fn(Slot) -> Vec<ChannelInterest>,
+        (interest, is_awaited): (impl Fn(Slot) -> Vec<ChannelInterest>, bool),
         now: Millis,
         out: &mut Out,
     ) {
+        let sees_same = their_live.is_some_and(|hash| {
+            hash == self.node.outlook.live_hash() || without(Rule::NameOtherNodes)
+        });
         let mut rejected = Vec::new();
         let mut digests = Vec::new();
         let mut wanted = Vec::new();
         // The claimant must also ask the gateways that this owner serves. It may not know them yet.
-        let mut live = self.node.outlook.live.clone();
+        let mut live = BTreeSet::new();
         for RangeTerm { slots, term } in ranges.iter().copied() {
             for slot in slots.iter() {
                 let Some(state) = self.slots.get(slot) else { continue };
                 let epoch = Epoch { term, owner: from };
                 live.extend(state.audience().into_iter().flat_map(Audience::all_gateways));
-                if let Some(higher) = self.promise_to(slot, epoch, now) {
+                if let Some(higher) = self.promise_to_claimant(slot, epoch, sees_same, now) {
                     rejected.push(SlotEpoch { slot, epoch: higher });
                     continue;
                 }
@@ -58,20 +63,35 @@ impl Ownership {
                 }
             }
         }
-        let seen = (live.into_iter().collect(), self.node.departures.tell(now));
-        for part in parts((claim, attempt), rejected, digests, wanted, seen) {
+        let outlook = &self.node.outlook;
+        let brief = their_live.map(|_| BriefAnswer {
+            sees_same,
+            is_unconcerned: !is_awaited
+                && rejected.is_empty()
+                && digests.is_empty()
+                && wanted.is_empty(),
+        });
+        match sees_same {
+            true => live.retain(|node| !outlook.lives(*node)),
+            false => live.extend(&outlook.live),
+        }
+        let mut parts = parts((claim, attempt), rejected, digests, wanted);
+        if let Some(end) = parts.last_mut() {
+            (end.live, end.vanished) = (live.into_iter().collect(), self.node.departures.tell(now));
+            (end.last, end.brief) = (true, brief);
+        }
+        for part in parts {
             out.send(from, Lane::Data, PeerFrame::Promise(part));
         }
     }
 }
 
-/// Cuts an answer into parts. The last part says that it is the last.
+/// Cuts the lists of an answer into parts, at least one.
 fn parts(
     (claim, attempt): (u64, u32),
     rejected: Vec<SlotEpoch>,
     digests: Vec<SlotDigest>,
     wanted: Vec<SlotInterest>,
-    (living, gone): (Vec<Incarnation>, Vec<Vanished>),
 ) -> Vec<ClaimAnswer> {
     let mut frames: Vec<ClaimAnswer> = Vec::new();
     let mut push = |rejected: &[SlotEpoch], digests: &[SlotDigest], interest: &[SlotInterest]| {
@@ -85,6 +105,7 @@ fn parts(
             live: vec![],
             vanished: vec![],
             last: false,
+            brief: None,
         });
     };
     rejected.chunks(ANSWER_SLOTS).for_each(|chunk| push(chunk, &[], &[]));
@@ -100,8 +121,5 @@ fn parts(
         bytes += more;
     }
     push(&[], &[], &wanted[first..]);
-    if let Some(end) = frames.last_mut() {
-        (end.live, end.vanished, end.last) = (living, gone, true);
-    }
     frames
 }

@@ -30,6 +30,8 @@ pub(super) struct AskedNode {
     pub(super) promised: bool,
     pub(super) pulls: BTreeSet<u64>,
     pub(super) missing: bool,
+    /// Whether its last answer says that it needn't hear when the slots are won.
+    pub(super) is_unconcerned: bool,
 }
 
 impl AskedNode {
@@ -44,6 +46,7 @@ impl AskedNode {
             promised: false,
             pulls: BTreeSet::new(),
             missing: false,
+            is_unconcerned: false,
         }
     }
 

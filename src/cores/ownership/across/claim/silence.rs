@@ -6,7 +6,6 @@ use crate::ownership::owner::Ownership;
 use crate::ownership::slot::host::SlotHost;
 use crate::ownership::slot::out::Out;
 use crate::protocol::ids::{Incarnation, Slot};
-use crate::protocol::peer::{Lane, PeerFrame};
 use crate::protocol::time::Millis;
 
 /// A node counts as missing if for this long neither its answer nor a part of its copies has come. The claim
@@ -68,18 +67,16 @@ impl Ownership {
                 (asked.heard, asked.tries) = (now, 0);
                 again.push((*node, asked.begin_again()));
             }
-            let slots = claim.prepare.clone();
             for (node, attempt) in again {
-                let (claim, slots) = (number, slots.clone());
-                out.send(node, Lane::Control, PeerFrame::Prepare { claim, attempt, slots });
+                claim.question.send(node, attempt, &self.node.outlook, out);
             }
             self.check_claim(number, now, out);
         }
     }
 
-    /// Adapts the open claims to a new outlook. They stop waiting for nodes that are gone. A claim with too
-    /// few promises also asks the nodes that are new, and gives up slots that now belong elsewhere: another
-    /// node may own them by now.
+    /// Adapts the open claims to a new outlook. They stop waiting for nodes that are gone. Until they are won, they
+    /// ask the nodes that are new or back: a former owner may go on with these. A claim with too few promises
+    /// gives up slots that now belong elsewhere: another node may own them by now.
     pub(crate) fn renew_claims(&mut self, now: Millis, out: &mut Out) {
         let required = self.node.outlook.required().max(1);
         let numbers: Vec<u64> = self.claims.open.keys().copied().collect();
@@ -90,10 +87,10 @@ impl Ownership {
             if claim.won.is_none() && claim.promised() < required {
                 let elsewhere = |slot: &Slot| outlook.placement.home(*slot) != Some(*me);
                 claim.slots.extract_if(.., elsewhere).for_each(|slot| self.slots.give_up(slot));
-                if !claim.slots.is_empty() {
-                    let live: Vec<Incarnation> = outlook.live.iter().copied().collect();
-                    self.claims.learn_of(number, &live, departures, (now, out));
-                }
+            }
+            if !claim.slots.is_empty() {
+                let live: Vec<Incarnation> = outlook.live.iter().copied().collect();
+                claim.learn_of(&live, &self.node, now, out);
             }
             self.check_claim(number, now, out);
         }

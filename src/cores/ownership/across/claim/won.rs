@@ -1,5 +1,6 @@
 //! Winning a claim. Nodes that were missing may still answer later.
 use super::outdated::Outdated;
+use crate::mutant::{Rule, without};
 use crate::ownership::cluster::departures::{INCOMPLETE_MS, Missing};
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::out::Out;
@@ -26,6 +27,14 @@ impl Ownership {
         let until = gone.max().map(|at| at + INCOMPLETE_MS).unwrap_or_default();
         let unheard = claim.asked.iter().filter(|(_, asked)| !asked.promised);
         let unheard: Vec<Incarnation> = unheard.map(|(node, _)| *node).collect();
+        // A claim that isn't complete has taken long, so its answers are old.
+        let is_spared = |node: &Incarnation| {
+            complete
+                && claim.asked.get(node).is_some_and(|asked| asked.is_unconcerned)
+                && !without(Rule::FewOwned)
+        };
+        let told: Vec<Incarnation> =
+            outlook.live.iter().copied().filter(|it| !is_spared(it)).collect();
         let outdated = Outdated::by(claim);
         let copies = outlook.copies_wanted();
         let mut missing = self.node.departures.missing(copies, &claim.passed_over, now);
@@ -45,8 +54,7 @@ impl Ownership {
                 owned.begin(wanted, &mut self.node.context(now, out));
             }
         }
-        let live: Vec<Incarnation> = outlook.live.iter().copied().collect();
-        self.slots.announce(Lane::Data, &live, (slots.iter().copied(), false), out);
+        self.slots.announce(Lane::Data, &told, (slots.iter().copied(), false), out);
         for slot in slots {
             let audience = self.slots.get(slot).and_then(SlotState::audience);
             self.node.parked.drop_some(slot, |request| outdated.covers(request, audience));

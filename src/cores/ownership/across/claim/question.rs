@@ -1,0 +1,30 @@
+//! The question of a claim. Every node gets the same one.
+use crate::ownership::cluster::outlook::Outlook;
+use crate::ownership::slot::out::Out;
+use crate::protocol::ids::Incarnation;
+use crate::protocol::peer::{Lane, PeerFrame, RangeTerm};
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct ClaimQuestion {
+    number: u64,
+    /// The slots that every node is asked to promise, with their terms.
+    slots: Vec<RangeTerm>,
+    /// The live nodes when the claim began. An answer that sees the same ones doesn't name them.
+    pub(super) live: Vec<Incarnation>,
+    live_hash: u64,
+}
+
+impl ClaimQuestion {
+    pub(super) fn new(number: u64, slots: Vec<RangeTerm>, outlook: &Outlook) -> Self {
+        let live = outlook.live.iter().copied().collect();
+        Self { number, slots, live, live_hash: outlook.live_hash() }
+    }
+
+    /// `attempt` counts how often the node was asked before.
+    pub(super) fn send(&self, node: Incarnation, attempt: u32, outlook: &Outlook, out: &mut Out) {
+        let live = outlook.is_newer(node).then_some(self.live_hash);
+        let (claim, slots) = (self.number, self.slots.clone());
+        out.send(node, Lane::Control, PeerFrame::Prepare { claim, attempt, slots, live });
+    }
+}
