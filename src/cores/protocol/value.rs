@@ -153,7 +153,7 @@ impl ValueRequest {
 pub struct ValueOperation {
     /// The request.
     pub request: Arc<ValueRequest>,
-    /// Whether it was sent to another node before, which may have run it.
+    /// Whether another node may have got it, too, and run it.
     pub moved: bool,
 }
 

@@ -76,7 +76,7 @@ impl OwnedSlot<'_> {
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let Operation { lowest, number, channel, options, body, .. } = operation;
+        let Operation { epoch, lowest, number, channel, options, body, .. } = operation;
         let id = OperationId { gateway, number };
         let applied = self.hold(&mut cx.node.held).applied().last(gateway);
         let judged = self.log_mut().map_or(0, |log| log.last_judged(gateway));
@@ -102,7 +102,9 @@ impl OwnedSlot<'_> {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
             Body::User(change) => self.change_user((id, known), (channel, ttl_ms), change, cx),
-            Body::Values(operation) => {
+            Body::Values(mut operation) => {
+                // It may have waited here, or on its way, while its gateway sent it again to an owner between.
+                operation.moved |= epoch < self.epoch;
                 let (mut values, judged) =
                     (OwnedValues(self), JudgedOperation { id, lowest, known });
                 if values.is_doubtful(judged) {
