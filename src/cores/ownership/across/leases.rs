@@ -96,7 +96,10 @@ impl Ownership {
                 Some(higher) => self.node.owed.fence(owner, slot, higher),
             }
         }
-        if !confirmed.is_empty() {
+        // A node that sees too few others may have missed a claim, like the owner that asks.
+        let outlook = &self.node.outlook;
+        let is_cut_off = outlook.required() == 0 && outlook.view.len() < outlook.copies_wanted();
+        if !confirmed.is_empty() && !is_cut_off {
             let slots = confirmed;
             out.send(owner, Lane::Control, PeerFrame::Confirmed { number, slots });
         }

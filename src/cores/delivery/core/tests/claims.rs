@@ -1,6 +1,6 @@
 //! Which nodes a claim asks and tells, and what it leaves out so that a large cluster stays cheap.
 use super::*;
-use crate::protocol::peer::{RangeTerm, SlotRange};
+use crate::protocol::peer::{RangeTerm, SlotRange, SlotTerm};
 
 /// A claim of alice's slot.
 fn prepare(live: Option<u64>) -> PeerFrame {
@@ -82,4 +82,22 @@ fn a_claim_that_waits_asks_a_former_owner_that_is_back() {
     mesh.show(&[heir], &[heir, third], &[silent, away]);
     assert!(!mesh.cores[&heir].ownership().owns(slot), "it waits for the silent node");
     assert_eq!(promised_to(&mesh, away), heir);
+}
+
+#[test]
+fn a_node_that_may_have_missed_a_claim_gives_no_lease() {
+    for is_cut_off in [false, true] {
+        let mut mesh = Mesh::new();
+        let ([owner, _, witness], slot) = (mesh.roles(), alice().slot(SLOTS));
+        let ownership = mesh.cores[&witness].ownership();
+        let slots = vec![SlotTerm { slot, term: ownership.promised(slot).term }];
+        if is_cut_off {
+            let outlook = Outlook::clone(ownership.outlook());
+            let outlook = Outlook { view: view(&[witness]), serving: Serving::No, ..outlook };
+            mesh.tell(witness, Event::Outlook(Arc::new(outlook)));
+        }
+        let sent = mesh.sent(witness, owner, PeerFrame::Confirm { number: 1, slots });
+        let confirms = sent.iter().any(|frame| matches!(frame, PeerFrame::Confirmed { .. }));
+        assert_eq!(confirms, !is_cut_off);
+    }
 }
