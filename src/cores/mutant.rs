@@ -153,8 +153,6 @@ rules! {
     ValuesShownCommitted = "values-shown-committed",
     /// An owner serves no values while all holders of some may be missing.
     NoValuesWhileLacking = "no-values-while-lacking",
-    /// A claimant allows for data on members that it takes for dead and that others name as living.
-    NamedMayHold = "named-may-hold",
     /// A transaction runs only if its guards hold.
     GuardsHold = "guards-hold",
     /// A job stays in its queue until its taker confirms it.

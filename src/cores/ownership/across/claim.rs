@@ -74,7 +74,7 @@ impl Claim {
             return;
         }
         for node in live.iter().copied() {
-            if host.departures.has_member(node) && !without(Rule::NamedMayHold) {
+            if host.departures.has_member(node) {
                 self.passed_over.insert(node);
             }
             if !self.asked.contains_key(&node) && !host.departures.has(node) {

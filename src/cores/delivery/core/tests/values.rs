@@ -86,3 +86,32 @@ fn a_refusal_of_a_request_from_an_earlier_epoch_stands_above_what_an_owner_betwe
         assert_eq!(stamp.epoch, if is_late { now } else { earlier });
     }
 }
+
+#[test]
+fn a_winner_vouches_for_no_value_if_others_still_see_the_members_that_it_has_lost() {
+    for others_see_them in [false, true] {
+        let mut mesh = Mesh::new();
+        let all @ [first, second, heir, other] = [1, 2, 3, 4].map(Incarnation);
+        mesh.cores.insert(other, Core::new(other, SETTINGS, 4));
+        mesh.see(&all);
+        mesh.run(1_000);
+        mesh.cores.retain(|node, _| ![first, second].contains(node));
+        mesh.lost = |frame| matches!(frame, PeerFrame::Promise(_));
+        mesh.show(if others_see_them { &all[2..3] } else { &all[2..] }, &[heir, other], &[]);
+        let ownership = mesh.cores[&heir].ownership();
+        let is_claimed = |slot| ownership.promised(slot).owner == heir && !ownership.owns(slot);
+        let keys = (0_u8..=255).map(|n| ValueKey::new(KeySpace::Database(0), &[n]));
+        let key = keys.flatten().find(|key| is_claimed(key.slot(SLOTS))).expect("a claim");
+        // Their departure is so long ago by then that it no longer counts by itself.
+        mesh.run(5_500);
+        mesh.lost = |_| false;
+        mesh.run(2_000);
+        assert!(mesh.cores[&heir].ownership().owns(key.slot(SLOTS)));
+        let reply = mesh.ask(heir, set(key));
+        assert_eq!(
+            matches!(reply, Reply::Failed(ErrorCode::Internal)),
+            others_see_them,
+            "{reply:?}"
+        );
+    }
+}
