@@ -210,7 +210,7 @@ async def test_a_node_restarted_at_once_replaces_itself(address):
         killed = time.monotonic()
         c[2].kill()
         c[2].launch()
-        assert time.monotonic() - killed < SILENCE_S, "too late to be at once"
+        assert time.monotonic() - killed < 0.05, "too late to be at once"
 
         async def replaced():
             first, *others = await owners_of(key, c)
