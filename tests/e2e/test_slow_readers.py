@@ -15,7 +15,7 @@ DATA = "x" * 60_000
 # A client is sent at most three answers ahead.
 KEPT_MAX = SILENT * 3 * (PUBLICATIONS * len(DATA) + 1024)
 GROWTH_MAX = KEPT_MAX + 8 * MIB
-# The allocator fills areas of this size. When it begins one, what is free in the last waits until it is given back.
+# The allocator fills areas of this size. After it begins a new one, free blocks in the old one stay unused for a moment.
 AREA = 32 * MIB
 DROPPING = """
 [namespaces.board]

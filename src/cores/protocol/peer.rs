@@ -208,7 +208,7 @@ pub enum PeerFrame {
         attempt: u32,
         /// The slots, with the terms claimed.
         slots: Vec<RangeTerm>,
-        /// A hash of the nodes that lived for the claimant when it began. It allows a [`BriefAnswer`] (version 4).
+        /// A hash of the live nodes that the claimant saw when it began. It allows a [`BriefAnswer`] (version 4).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         live: Option<u64>,
     },

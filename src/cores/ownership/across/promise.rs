@@ -21,7 +21,7 @@ impl Ownership {
         self.promise_to_claimant(slot, epoch, false, now)
     }
 
-    /// The same. `asks_all`: the claimant asks every node that lives for this one.
+    /// Like [`Self::promise_to`]. `asks_all`: the claimant asks all nodes that this one sees.
     pub(super) fn promise_to_claimant(
         &mut self,
         slot: Slot,
@@ -35,7 +35,7 @@ impl Ownership {
             Promised::Given { before, was } => (before, was),
         };
         let SlotHost { me, outlook, .. } = &self.node;
-        // A claimant waits for the promise of a node that it asks, and for longer than a lease lasts.
+        // The claimant then asks the old owner itself, and waits for the answer longer than a lease lasts.
         let is_asked = asks_all && outlook.lives(before.owner);
         let matters = matches!(was, Role::Follower(_))
             || (!is_asked && outlook.witnesses(before.owner, slot).any(|node| node == *me))

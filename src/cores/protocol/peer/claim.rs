@@ -33,7 +33,7 @@ pub struct ClaimAnswer {
 /// Says what an answer leaves out, and what the claimant may leave out. In a large cluster, most answers say both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BriefAnswer {
-    /// The same nodes live for the sender as for the claimant, so the answer doesn't name them.
+    /// The sender sees the same live nodes as the claimant, so the answer doesn't name them.
     pub sees_same: bool,
     /// The sender holds nothing of the slots, and its clients neither want nor wait for anything there. So it needs no
     /// `Owned` when they are won.

@@ -75,7 +75,7 @@ impl Ownership {
     }
 
     /// Adapts the open claims to a new outlook. They stop waiting for nodes that are gone. Until they are won, they
-    /// ask the nodes that are new or back: a former owner may go on with these. A claim with too few promises
+    /// ask the nodes that are new or back: a former owner may commit with them. A claim with too few promises
     /// gives up slots that now belong elsewhere: another node may own them by now.
     pub(crate) fn renew_claims(&mut self, now: Millis, out: &mut Out) {
         let required = self.node.outlook.required().max(1);

@@ -103,7 +103,7 @@ impl OwnedSlot<'_> {
             }
             Body::User(change) => self.change_user((id, known), (channel, ttl_ms), change, cx),
             Body::Values(mut operation) => {
-                // It may have waited here, or on its way, while its gateway sent it again to an owner between.
+                // This copy may have waited here or on its way, while an earlier owner got another copy.
                 operation.moved |= epoch < self.epoch;
                 let (mut values, judged) =
                     (OwnedValues(self), JudgedOperation { id, lowest, known });
