@@ -504,7 +504,7 @@ impl World {
             kept::check_delivered(&self.clients)?;
         }
         if self.has_disks() {
-            self.check_power()?;
+            self.check_power(&streams)?;
         }
         self.names.check_order(&self.clients.sent_by)?;
         if self.swarm.scenario.is_strict() && self.swarm.pause_every_ms == 0 {

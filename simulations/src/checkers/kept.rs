@@ -186,6 +186,22 @@ pub(crate) fn check_once(clients: &Clients) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The streams have all that subscribers have seen since they were last told of a gap.
+pub(crate) fn check_loss_told(
+    streams: &BTreeMap<Channel, Vec<u64>>,
+    clients: &Clients,
+) -> anyhow::Result<()> {
+    for (client, Subscriber { node, channel, seen, .. }) in clients.followers() {
+        let kept: BTreeSet<&u64> = streams.get(channel).into_iter().flatten().collect();
+        let lost: Vec<&u64> = seen.iter().filter(|payload| !kept.contains(payload)).collect();
+        ensure!(
+            lost.is_empty(),
+            "I14: {client:?} on {node:?} resumed behind {lost:?}, lost by {channel}"
+        );
+    }
+    Ok(())
+}
+
 /// Every subscriber sees what one node sent to a channel in the order in which it was sent. Leaves out what
 /// was published more than once.
 pub(crate) fn check_sender_order(clients: &Clients) -> anyhow::Result<()> {

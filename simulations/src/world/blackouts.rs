@@ -9,6 +9,7 @@ use orbweb::api::{NodeReport, NodeState};
 use orbweb::config::Config;
 use orbweb::data_dir::FolderContents;
 use orbweb::ownership::replay::OnDisk;
+use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::upkeep::enough::Enough;
 use orbweb::upkeep::recovery::{RecoveryStep, step};
@@ -198,10 +199,14 @@ impl World {
     }
 
     /// Checks the promises of disks at the end of a run.
-    pub(super) fn check_power(&mut self) -> anyhow::Result<()> {
+    pub(super) fn check_power(
+        &mut self,
+        streams: &BTreeMap<Channel, Vec<u64>>,
+    ) -> anyhow::Result<()> {
         self.power.epochs.check(&self.clients, self.swarm.slots, self.now)?;
         if !self.power.was_late {
             kept::check_once(&self.clients)?;
+            kept::check_loss_told(streams, &self.clients)?;
         }
         // Otherwise a client may have seen what no disk had yet.
         if self.swarm.waits_for_disks && !self.power.was_late {

@@ -94,6 +94,11 @@ impl Departures {
         self.seen.get(&node).is_some_and(|departed| departed.member)
     }
 
+    /// Whether a node was in the cluster at any time since this one started, as far as that is remembered.
+    pub(crate) fn has_met(&self, node: Incarnation) -> bool {
+        self.known.contains(&node)
+    }
+
     /// Returns those of the gateways that are dead, if it is time for a look.
     pub(crate) fn sweep(
         &mut self,

@@ -86,6 +86,29 @@ impl Mesh {
 }
 
 #[test]
+fn a_client_that_has_seen_what_no_disk_kept_does_not_resume() {
+    let mut mesh = Mesh::new();
+    let [owner, ..] = mesh.roles();
+    let mut disks = Disks::of(&mut mesh);
+    let publish = |mesh: &mut Mesh, data| match mesh.ask(owner, publication(data)) {
+        Reply::Published { position: Some(position), .. } => position,
+        other => panic!("not published: {other:?}"),
+    };
+    let kept = publish(&mut mesh, "kept");
+    disks.sync(&mut mesh);
+    let lost = publish(&mut mesh, "lost");
+    let mut mesh = Mesh::restored(disks.read(owner));
+    let mut resumes = |client, position| {
+        let (client, recover) = (ClientId(client), Recover::From(position));
+        match mesh.ask(Incarnation(5), Ask::Subscribe { client, info: None, recover }) {
+            Reply::Subscribed(subscribed) => subscribed.recovered,
+            other => panic!("not subscribed: {other:?}"),
+        }
+    };
+    assert_eq!((resumes(1, kept), resumes(2, lost)), (true, false));
+}
+
+#[test]
 fn a_disk_has_what_its_node_holds() {
     let mut mesh = Mesh::new();
     mesh.publish(Incarnation(1), "before there was a disk");

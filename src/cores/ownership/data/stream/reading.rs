@@ -95,6 +95,11 @@ impl Stream {
         beyond && !self.sides.has(position)
     }
 
+    /// Whether the publication of this position is neither on this line, nor came here from another one.
+    pub fn lacks(&self, position: Position) -> bool {
+        position.offset > 0 && self.falls_short_of(position) && !self.sides.has_taken(position)
+    }
+
     /// Whether a position is on this stream's line. A client there lacks only the publications after the
     /// position.
     pub fn passes(&self, position: Position) -> bool {

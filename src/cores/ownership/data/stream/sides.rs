@@ -148,7 +148,7 @@ impl Sides {
     }
 
     /// Whether a side's publications up to this name are on this line, or were announced as gone.
-    fn has_taken(&self, name: Position) -> bool {
+    pub(super) fn has_taken(&self, name: Position) -> bool {
         reaches(&self.taken, name)
     }
 

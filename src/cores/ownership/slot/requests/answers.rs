@@ -1,5 +1,6 @@
 //! Answers questions of gateways: subscriptions, reads, presence. Only committed data is shown. A question
 //! about data that isn't committed yet waits for that.
+use crate::mutant::{Rule, without};
 use crate::ownership::cluster::outlook::Outlook;
 use crate::ownership::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
 use crate::ownership::slot::audience::Crowd;
@@ -154,9 +155,9 @@ impl OwnedSlot<'_> {
             (recover, _) => recover,
         };
         let resume = match recover {
-            Recover::From(position) => {
-                known.map_or(Resume::Unknown, |stream| stream.resume(position, most))
-            }
+            Recover::From(position) => known
+                .filter(|stream| !has_lost(stream, position, cx))
+                .map_or(Resume::Unknown, |stream| stream.resume(position, most)),
             // An offset without an epoch comes here only if there is no stream, or if the stream has begun
             // anew since.
             Recover::Offset(0) => Resume::Continued(vec![]),
@@ -239,6 +240,14 @@ impl OwnedSlot<'_> {
         }
         Answered::Now(answer(position))
     }
+}
+
+/// Whether a client at this position has seen a publication that is lost. An owner that this node has met may go on in
+/// another part of the cluster. Any other one ran before all nodes were down, and no disk has its last publications.
+fn has_lost(stream: &Stream, position: Position, cx: &SlotContext<'_>) -> bool {
+    stream.lacks(position)
+        && !cx.node.departures.has_met(position.epoch.epoch.owner)
+        && !without(Rule::LossIsTold)
 }
 
 /// The lane of an answer. Deliveries must follow the answer to a subscriber, so that one stays in their lane.
