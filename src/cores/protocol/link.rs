@@ -28,8 +28,8 @@ pub const PROTOCOL_MIN: u16 = 3;
 ///    they don't know. `PeerEvent::Up` and `membership::Facts` have the version of each node. The cores must also
 ///    know it of nodes that were taken for dead: those may live, and pull copies.
 /// 4. Check its content in `src/cores/ownership/validate.rs`.
-/// 5. Add a sample to `src/cores/protocol/golden.rs`. The test prints its line for `tests/golden/frames-N.txt`, where N
-///    is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
+/// 5. Add a sample to `src/cores/protocol/golden/frames.rs`. The test prints its line for `tests/golden/frames-N.txt`,
+///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
 pub const PROTOCOL_MAX: u16 = 4;
 /// The first version with values, queues and messages between processes.
 pub const PROTOCOL_OF_VALUES: u16 = 4;
