@@ -12,6 +12,7 @@ use crate::ownership::headroom::Usage;
 use crate::ownership::out::Out;
 use crate::ownership::owner::Ownership;
 use crate::ownership::validate::check;
+use crate::ownership::{Asking, Stake};
 use crate::protocol::backend::Wanted;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Slot};
@@ -158,9 +159,9 @@ impl Core {
             PeerFrame::Prepare { claim, attempt, slots, live } => {
                 let interests = self.router.interests();
                 let interest = |slot: Slot| interests.of(slot);
-                let (question, here) =
-                    ((claim, attempt, live), (interest, self.router.awaits_owner(&slots)));
-                return self.ownership.handle_prepare(from, question, &slots, here, now, out);
+                let stake = Stake { interest, is_awaited: self.router.awaits_owner(&slots) };
+                let asking = Asking { from, claim, attempt, ranges: &slots, their_live: live };
+                return self.ownership.handle_prepare(asking, stake, now, out);
             }
             PeerFrame::Replicate { tails } => {
                 let interests = self.router.interests();

@@ -96,6 +96,7 @@ pub mod owner;
 mod slot;
 pub mod validate;
 
+pub(crate) use across::claim::{Asking, Stake};
 pub use across::{copies, disk, pull, replay, restore, telling};
 pub use cluster::{outlook, placement, serving, view};
 pub use data::{holding, stream, user, values};

@@ -31,6 +31,7 @@ use crate::ownership::slot::state::{Role, SlotState};
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{ClaimAnswer, SlotDigest, SlotEpoch, SlotInterest, SlotTops};
 use crate::protocol::time::Millis;
+pub(crate) use answer::{Asking, Stake};
 use asked::AskedNode;
 use backoff::Backoff;
 use question::ClaimQuestion;

@@ -17,15 +17,30 @@ use crate::protocol::time::Millis;
 /// Slots named in one part of an answer, which keeps parts under some 100 KiB.
 const ANSWER_SLOTS: usize = 2_048;
 
+/// A [`PeerFrame::Prepare`] as it arrived.
+pub(crate) struct Asking<'a> {
+    pub(crate) from: Incarnation,
+    pub(crate) claim: u64,
+    pub(crate) attempt: u32,
+    pub(crate) ranges: &'a [RangeTerm],
+    /// The hash of the nodes that the claimant sees, if it takes brief answers.
+    pub(crate) their_live: Option<u64>,
+}
+
+/// The stake of this node's own clients in the slots of a claim.
+pub(crate) struct Stake<F> {
+    /// Returns what they want of a slot.
+    pub(crate) interest: F,
+    /// Whether a request waits for the owner of one of the slots.
+    pub(crate) is_awaited: bool,
+}
+
 impl Ownership {
-    /// Answers a claimant: promises slots, and says what is held of them here. `interest` returns what this
-    /// node's own clients want of a slot. `is_awaited`: something here waits for the owner of one of the slots.
-    pub fn handle_prepare(
+    /// Answers a claimant: promises slots, and says what is held and wanted of them here.
+    pub(crate) fn handle_prepare(
         &mut self,
-        from: Incarnation,
-        (claim, attempt, their_live): (u64, u32, Option<u64>),
-        ranges: &[RangeTerm],
-        (interest, is_awaited): (impl Fn(Slot) -> Vec<ChannelInterest>, bool),
+        Asking { from, claim, attempt, ranges, their_live }: Asking<'_>,
+        Stake { interest, is_awaited }: Stake<impl Fn(Slot) -> Vec<ChannelInterest>>,
         now: Millis,
         out: &mut Out,
     ) {
