@@ -105,7 +105,8 @@ impl Ownership {
                 continue;
             }
             let Some(state) = self.slots.get_mut(slot) else { continue };
-            if let Some(holding) = state.holding_mut()
+            if !state.may_lack_keys()
+                && let Some(holding) = state.holding_mut()
                 && holding.digest() == digest
                 && committed
             {

@@ -62,6 +62,23 @@ fn a_publication_comes_once_for_its_key_also_after_the_death_of_the_owner() {
 }
 
 #[test]
+fn a_new_follower_gets_earlier_keys_though_a_later_one_came_before_its_copy() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, third] = mesh.roles();
+    mesh.ask(owner, show("1", "earlier"));
+    mesh.lost = |frame| matches!(frame, PeerFrame::Follow { .. });
+    mesh.kill(follower);
+    mesh.ask(owner, show("2", "later"));
+    mesh.lost = |_| false;
+    mesh.run(3_000);
+    let holding = mesh.cores[&third].ownership().holding(alice().slot(SLOTS)).expect("a copy");
+    for key in ["earlier", "later"] {
+        let known = holding.operation_of_key(&alice(), &key.into(), Millis(mesh.now));
+        assert!(known.is_some(), "{key}");
+    }
+}
+
+#[test]
 fn a_history_can_keep_only_the_key() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
