@@ -94,7 +94,7 @@ impl Departures {
         self.seen.get(&node).is_some_and(|departed| departed.member)
     }
 
-    /// Whether a node was in the cluster at any time since this one started, as far as that is remembered.
+    /// Whether this node has seen another one, or has heard that it vanished, as far as that is remembered.
     pub(crate) fn has_met(&self, node: Incarnation) -> bool {
         self.known.contains(&node)
     }

@@ -242,8 +242,8 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// Whether a client at this position has seen a publication that is lost. An owner that this node has met may go on in
-/// another part of the cluster. Any other one ran before all nodes were down, and no disk has its last publications.
+/// Whether a client at this position has seen a publication that counts as lost. An owner that this node has met may go
+/// on in another part of the cluster, and bring it back. After all nodes were down, nobody has met the earlier owners.
 fn has_lost(stream: &Stream, position: Position, cx: &SlotContext<'_>) -> bool {
     stream.lacks(position)
         && !cx.node.departures.has_met(position.epoch.epoch.owner)
