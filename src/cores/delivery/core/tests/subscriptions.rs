@@ -35,6 +35,24 @@ fn a_connect_brings_the_subscriptions_whoever_owns() {
 }
 
 #[test]
+fn nobody_gets_a_position_in_a_stream_that_only_its_owner_knows() {
+    let mut mesh = Mesh::with_copies(3);
+    let [owner, _, gateway] = mesh.roles();
+    mesh.lost = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    mesh.begin(owner, alice(), publication("begins the stream"));
+    let (client, info, recover) = (ClientId(1), None, Recover::No);
+    let subscribed = mesh.begin(gateway, alice(), Ask::Subscribe { client, info, recover });
+    mesh.run(100);
+    assert_eq!(mesh.replies.get(&subscribed), None);
+    mesh.lost = |_| false;
+    mesh.run(1_000);
+    let Some(Reply::Subscribed(told)) = mesh.replies.get(&subscribed) else {
+        panic!("not subscribed: {:?}", mesh.replies)
+    };
+    assert_eq!(told.position.map(|position| position.offset), Some(1));
+}
+
+#[test]
 fn an_offset_alone_is_one_of_the_epoch_that_holds() {
     let mut mesh = Mesh::new();
     let [owner, _, gateway] = mesh.roles();

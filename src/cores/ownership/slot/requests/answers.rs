@@ -213,8 +213,8 @@ impl OwnedSlot<'_> {
         self.when_begun(channel, options, cx, |position| Answer::History { publications, position })
     }
 
-    /// Answers with a stream's last committed position. If there is no stream, it is made now, and the answer
-    /// waits until enough nodes know the stream.
+    /// Answers with a stream's last committed position. If there is no stream, it is made now. The answer waits until
+    /// enough nodes know the stream.
     fn when_begun(
         &mut self,
         channel: &Channel,
@@ -235,10 +235,24 @@ impl OwnedSlot<'_> {
             self.log_change(index, change, Some(ChangePlace::Stream(channel, place)), cx);
             return Answered::When(place);
         };
-        if position.offset == 0 && self.notes.waiting_for(position).is_some() {
-            return Answered::When(position);
+        match self.uncommitted_beginning(position) {
+            Some(place) => Answered::When(place),
+            None => Answered::Now(answer(position)),
         }
-        Answered::Now(answer(position))
+    }
+
+    /// The place of the change that began a stream, if it isn't committed yet: a `Begin`, or the first publication.
+    /// `committed`: the stream's last committed position.
+    fn uncommitted_beginning(&mut self, committed: Position) -> Option<Position> {
+        if committed.offset > 0 {
+            return None;
+        }
+        // An epoch has the index of the change that began it.
+        let places = [committed, Position { offset: 1, ..committed }];
+        places.into_iter().find(|place| {
+            let waiting = self.notes.waiting_for(*place);
+            waiting.is_some_and(|it| place.offset == 0 || it.index == place.epoch.index)
+        })
     }
 }
 
