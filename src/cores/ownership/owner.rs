@@ -180,7 +180,7 @@ impl Ownership {
                 self.handle_confirm(from, (number, slots), now, out);
             }
             PeerFrame::Confirmed { number, slots } => {
-                self.handle_confirmed(number, slots, now, out);
+                self.handle_confirmed(from, number, slots, now, out);
             }
             PeerFrame::Kept { slots } => {
                 for KeptSlot { slot, digest, whole } in slots {

@@ -2,10 +2,11 @@
 use std::collections::BTreeMap;
 
 use crate::ownership::owner::Ownership;
+use crate::ownership::slot::lease::LEASE_MS;
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::parked::PARKED_MS;
 use crate::ownership::slot::state::SlotState;
-use crate::protocol::ids::{Epoch, Incarnation};
+use crate::protocol::ids::{Epoch, Incarnation, Slot};
 use crate::protocol::peer::{Lane, PeerFrame, SlotTerm};
 use crate::protocol::time::Millis;
 
@@ -20,6 +21,8 @@ pub(crate) struct Leases {
     /// When each question was asked, by its number. A question is kept as long as an answer can be of use.
     questions: BTreeMap<u64, Millis>,
     numbers: u64,
+    /// When the last question was asked that a witness has confirmed, by slot and term. Empty if one witness is enough.
+    confirmed: BTreeMap<(Slot, u64, Incarnation), Millis>,
     /// When something was handled last.
     handled: Option<Millis>,
 }
@@ -29,6 +32,27 @@ impl Leases {
     pub(super) fn was_held_up(&self, now: Millis) -> bool {
         self.handled.is_some_and(|last| now.since(last) >= STALL_MS)
     }
+
+    /// Notes that a witness confirms a question of the time `at`. Returns the time as of which the `needed` number of
+    /// witnesses have confirmed the slot, if they have.
+    fn count(
+        &mut self,
+        SlotTerm { slot, term }: SlotTerm,
+        witness: Incarnation,
+        at: Millis,
+        needed: usize,
+    ) -> Option<Millis> {
+        if needed == 1 {
+            return Some(at);
+        }
+        let last = self.confirmed.entry((slot, term, witness)).or_insert(at);
+        *last = at.max(*last);
+        let all = (slot, term, Incarnation(0))..=(slot, term, Incarnation(u128::MAX));
+        let times = self.confirmed.range(all).map(|(_, time)| *time);
+        let mut times: Vec<Millis> = times.filter(|time| at.since(*time) < LEASE_MS).collect();
+        times.sort_unstable();
+        times.into_iter().nth_back(needed - 1)
+    }
 }
 
 impl Ownership {
@@ -36,6 +60,7 @@ impl Ownership {
     pub(crate) fn note_time(&mut self, now: Millis) {
         if self.leases.was_held_up(now) {
             self.node.held_up = Some(now);
+            self.leases.confirmed.clear();
             self.slots.all_owned().for_each(|slot| slot.notes.lease.doubt(now));
         }
         self.leases.handled = Some(now);
@@ -69,6 +94,7 @@ impl Ownership {
     /// Asks again about slots for which requests still wait, and forgets old questions.
     pub(crate) fn check_leases(&mut self, now: Millis, out: &mut Out) {
         self.leases.questions.retain(|_, at| now.since(*at) < PARKED_MS);
+        self.leases.confirmed.retain(|_, at| now.since(*at) < PARKED_MS);
         for slot in std::mem::take(&mut self.node.agenda.confirming) {
             let Some(owned) = self.slots.get_mut(slot).and_then(SlotState::owner_mut) else {
                 continue;
@@ -105,17 +131,21 @@ impl Ownership {
         }
     }
 
-    /// Notes a confirmation, and handles the requests that waited for it.
+    /// Notes a confirmation. If it is the last one that a slot needs, handles the requests that waited for it.
     pub(crate) fn handle_confirmed(
         &mut self,
+        witness: Incarnation,
         number: u64,
         slots: Vec<SlotTerm>,
         now: Millis,
         out: &mut Out,
     ) {
         let Some(at) = self.leases.questions.get(&number).copied() else { return };
-        for SlotTerm { slot, term } in slots {
-            if let Some(owned) = self.slots.owned_in(slot, term) {
+        let needed = self.node.outlook.confirmations();
+        for of @ SlotTerm { slot, term } in slots {
+            if let Some(owned) = self.slots.owned_in(slot, term)
+                && let Some(at) = self.leases.count(of, witness, at, needed)
+            {
                 owned.notes.lease.confirm(at, now);
                 self.serve_parked(slot, now, out);
             }

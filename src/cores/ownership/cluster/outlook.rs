@@ -11,8 +11,8 @@ use crate::ownership::cluster::serving::Serving;
 use crate::ownership::cluster::view::{Member, View};
 use crate::protocol::ids::{Incarnation, Slot};
 
-/// How many nodes an owner asks whether it still owns a slot. The first answer counts.
-const WITNESSES: usize = 2;
+/// An owner asks at least so many nodes whether it still owns a slot: one more than must answer.
+const WITNESSES_MIN: usize = 2;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -86,7 +86,17 @@ impl Outlook {
         slot: Slot,
     ) -> impl Iterator<Item = Incarnation> + '_ {
         let others = self.placement.preference(slot).filter(move |node| *node != owner);
-        others.take(WITNESSES)
+        others.take(WITNESSES_MIN.max(self.copies_wanted()))
+    }
+
+    /// How many witnesses must confirm an owner. With it, they are as many nodes as a claim needs: fewer could all have
+    /// been cut off while the others went on.
+    pub(crate) fn confirmations(&self) -> usize {
+        let nodes = match self.required() {
+            0 => self.copies_wanted(),
+            required => required,
+        };
+        nodes.max(2) - 1
     }
 
     /// The nodes that are to hold copies of a slot for its `owner`: its followers by the placement, and

@@ -1,4 +1,4 @@
-//! Leases. An owner answers reads as current only if another node has confirmed a moment ago that it has
+//! Leases. An owner answers reads as current only if enough other nodes confirmed a moment ago that they have
 //! promised the slot to nobody else. So an owner that was paused or cut off asks first, and hears that its
 //! time is over. Operations need no lease, because other nodes hold them before they are answered. Only after
 //! a pause the owner asks before it takes operations, too: the next owner may have them already.
@@ -10,7 +10,7 @@ use crate::protocol::ids::Slot;
 use crate::protocol::time::Millis;
 
 /// How long a confirmation holds, counted from the question.
-const LEASE_MS: u64 = 500;
+pub(crate) const LEASE_MS: u64 = 500;
 /// Pause before an unanswered question is asked again.
 const ASK_AGAIN_MS: u64 = 100;
 
@@ -32,7 +32,7 @@ impl Lease {
         *self = Self { doubted: self.doubted.or(Some(now)), ..Self::default() };
     }
 
-    /// Notes that another node has confirmed the ownership, as asked at `at`.
+    /// Notes that enough nodes have confirmed the ownership, as asked at `at`.
     pub(crate) fn confirm(&mut self, at: Millis, now: Millis) {
         self.doubted = self.doubted.filter(|since| at < *since);
         if now.since(at) < LEASE_MS {
@@ -77,7 +77,7 @@ impl Owned {
         is_current
     }
 
-    /// The same without asking. All that was taken over with the slot must be committed, and another node must have
+    /// The same without asking. All that was taken over with the slot must be committed, and enough nodes must have
     /// confirmed a moment ago that this node still owns the slot.
     pub(super) fn is_known_current(&self, node: &SlotHost, now: Millis) -> bool {
         let alone = node.outlook.view.members().iter().all(|it| it.id.incarnation == node.me);

@@ -13,7 +13,7 @@ pub(crate) mod following;
 pub mod headroom;
 pub(crate) mod host;
 pub mod journal;
-mod lease;
+pub(crate) mod lease;
 pub(crate) mod log;
 mod losing;
 mod merging;

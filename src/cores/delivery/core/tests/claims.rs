@@ -1,5 +1,6 @@
 //! Which nodes a claim asks and tells, and what it leaves out so that a large cluster stays cheap.
 use super::*;
+use crate::protocol::ids::Epoch;
 use crate::protocol::peer::{RangeTerm, SlotRange, SlotTerm};
 
 /// A claim of alice's slot.
@@ -82,6 +83,22 @@ fn a_claim_that_waits_asks_a_former_owner_that_is_back() {
     mesh.show(&[heir], &[heir, third], &[silent, away]);
     assert!(!mesh.cores[&heir].ownership().owns(slot), "it waits for the silent node");
     assert_eq!(promised_to(&mesh, away), heir);
+}
+
+#[test]
+fn a_lease_needs_as_many_nodes_as_a_claim() {
+    let mut mesh = Mesh::with_copies(3);
+    let ([owner, one, other], slot) = (mesh.roles(), alice().slot(SLOTS));
+    let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
+    let read = PeerFrame::Ask { number, slot, epoch, channel, options: OPTIONS, query };
+    let Some(PeerFrame::Confirm { number, slots }) = mesh.sent(owner, one, read).pop() else {
+        panic!("the owner asks nobody")
+    };
+    let answers = [one, one, other].map(|witness| {
+        let sent = mesh.sent(owner, witness, PeerFrame::Confirmed { number, slots: slots.clone() });
+        sent.iter().any(|frame| matches!(frame, PeerFrame::Answer { .. }))
+    });
+    assert_eq!(answers, [false, false, true]);
 }
 
 #[test]
