@@ -115,6 +115,8 @@ impl BusPartner {
         }
         let drops = confirmed < self.messages_until;
         self.apology.has_skipped |= drops;
+        // The new line asks anew. That gives a node that is stuck no new time to answer.
+        self.is_silent |= self.is_stuck && self.asked_at.is_some();
         self.line.renew(number);
         (self.is_greeted, self.messages_until, self.table_bytes) = (false, 0, 0);
         self.stands = self.stands.map(|(since, _)| (since, 0));
@@ -216,5 +218,26 @@ impl BusPartner {
     fn has_more_than(&self, bytes_max: usize, is_short: impl Fn() -> bool) -> bool {
         let bytes = self.line.bytes().saturating_sub(self.table_bytes);
         bytes > bytes_max || (bytes > SHORT_BYTES && is_short())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::Memory;
+
+    #[test]
+    fn a_new_line_gives_a_stuck_node_no_more_time_to_answer() {
+        let (mut partner, start) = (BusPartner::new(1), Instant::now());
+        let table = TopicTable::new(&Memory::default());
+        partner.greet(&table);
+        partner.letters(0, start).for_each(drop);
+        partner.letters(1, start + PATIENCE).for_each(drop);
+        assert!(partner.answers() && !partner.keeps_up());
+        partner.renew(2);
+        partner.greet(&table);
+        assert!(!partner.answers());
+        partner.take_answer(1);
+        assert!(partner.answers());
     }
 }
