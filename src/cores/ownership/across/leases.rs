@@ -33,8 +33,8 @@ impl Leases {
         self.handled.is_some_and(|last| now.since(last) >= STALL_MS)
     }
 
-    /// Notes that a witness confirms a question of the time `at`. Returns the time as of which the `needed` number of
-    /// witnesses have confirmed the slot, if they have.
+    /// Notes that a witness confirms a question of the time `at`. If the `needed` number of witnesses have confirmed
+    /// the slot lately, returns the time of the oldest of their questions.
     fn count(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,

@@ -89,8 +89,8 @@ impl Outlook {
         others.take(WITNESSES_MIN.max(self.copies_wanted()))
     }
 
-    /// How many witnesses must confirm an owner. With it, they are as many nodes as a claim needs: fewer could all have
-    /// been cut off while the others went on.
+    /// How many witnesses must confirm an owner. Together with the owner, they are as many nodes as a claim needs. A
+    /// smaller group could have been cut off while the others went on.
     pub(crate) fn confirmations(&self) -> usize {
         let nodes = match self.required() {
             0 => self.copies_wanted(),
