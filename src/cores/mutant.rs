@@ -1,8 +1,9 @@
-//! Rules of the cores that a test build can switch off: a check of the simulations must then fail. Only
+//! Rules of the cores that a test build can switch off: a simulation or a test must then fail. Only
 //! builds with `--cfg mutants` can do so; in all others [`without`] is `false` at compile time.
+//! In such a build, the environment variable `ORBWEB_WITHOUT` names the rule that is off.
 //!
 //! To add a rule, name it in the list below, and ask [`without`] where the code follows it. `.ci/sim mutants`
-//! then expects that the simulations miss it; its first lines say what to add for a rule that only whole nodes show.
+//! then expects that the simulations miss it; its tables list the rules that need a directed test or whole nodes.
 
 macro_rules! rules {
     ($($(#[$doc:meta])* $rule:ident = $name:literal,)+) => {
@@ -167,18 +168,41 @@ pub const fn without(_rule: Rule) -> bool {
     false
 }
 
-/// The place of the rule that is switched off, from 1 on; 0 = none.
 #[cfg(mutants)]
-static OFF: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
+pub use switch::{switch_off, without};
 
-/// Whether a rule is switched off.
 #[cfg(mutants)]
-pub fn without(rule: Rule) -> bool {
-    OFF.load(std::sync::atomic::Ordering::Relaxed) == rule as u8 + 1
-}
+mod switch {
+    use std::sync::LazyLock;
+    use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Switches one rule off for the rest of the process.
-#[cfg(mutants)]
-pub fn switch_off(rule: Rule) {
-    OFF.store(rule as u8 + 1, std::sync::atomic::Ordering::Relaxed);
+    use super::Rule;
+
+    /// The discriminant of no rule.
+    const NONE: u8 = u8::MAX;
+
+    /// The discriminant of the rule that is switched off.
+    static OFF: LazyLock<AtomicU8> =
+        LazyLock::new(|| AtomicU8::new(from_environment().map_or(NONE, |rule| rule as u8)));
+
+    /// Whether a rule is switched off.
+    ///
+    /// # Panics
+    /// If `ORBWEB_WITHOUT` is set to a name that no rule has.
+    pub fn without(rule: Rule) -> bool {
+        OFF.load(Ordering::Relaxed) == rule as u8
+    }
+
+    /// Switches one rule off for the rest of the process, in place of the one that `ORBWEB_WITHOUT` names.
+    pub fn switch_off(rule: Rule) {
+        OFF.store(rule as u8, Ordering::Relaxed);
+    }
+
+    fn from_environment() -> Option<Rule> {
+        let wanted = std::env::var_os("ORBWEB_WITHOUT").filter(|name| !name.is_empty())?;
+        match Rule::ALL.into_iter().find(|(_, name)| wanted == *name) {
+            Some((rule, _)) => Some(rule),
+            None => panic!("ORBWEB_WITHOUT names no rule: {wanted:?}; see src/cores/mutant.rs"),
+        }
+    }
 }
