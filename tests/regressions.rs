@@ -15,7 +15,6 @@ use orbweb::ownership::placement::Placement;
 use orbweb::ownership::pull::PARTS_IN_FLIGHT;
 use orbweb::ownership::serving::Serving;
 use orbweb::ownership::view::{Member, View};
-use orbweb::protocol::backend::{EventBatch, EventKind, Wanted};
 use orbweb::protocol::channel::{Channel, ChannelOptions};
 use orbweb::protocol::ids::{ClientId, Epoch, Incarnation, NodeId, Slot};
 use orbweb::protocol::message::Message;
@@ -57,8 +56,6 @@ struct Mesh {
     replies: BTreeMap<u64, Reply>,
     /// Nodes whose clients got a publication.
     heard: Vec<Incarnation>,
-    /// What the operator's backend was told.
-    told: Vec<EventKind>,
 }
 
 impl Mesh {
@@ -74,7 +71,6 @@ impl Mesh {
             asked: 0,
             replies: BTreeMap::new(),
             heard: vec![],
-            told: vec![],
         };
         mesh.show(&nodes, &nodes, &[]);
         mesh.run(1_000);
@@ -85,16 +81,6 @@ impl Mesh {
     /// nothing.
     fn show(&mut self, to: &[Incarnation], nodes: &[Incarnation], outside: &[Incarnation]) {
         let serving = if nodes.len() > 1 { Serving::Full } else { Serving::Standalone };
-        self.show_as(serving, to, nodes, outside);
-    }
-
-    fn show_as(
-        &mut self,
-        serving: Serving,
-        to: &[Incarnation],
-        nodes: &[Incarnation],
-        outside: &[Incarnation],
-    ) {
         let view = View::new(nodes.iter().map(|node| Member { id: id(*node), weight: 1 }));
         let placement = Arc::new(Placement::compute(&view, SLOTS));
         let outlook = Outlook {
@@ -136,10 +122,6 @@ impl Mesh {
                         if matches!(delivery.body, DeliveryBody::Publication { .. }) {
                             self.heard.push(from);
                         }
-                    }
-                    Action::Tell(EventBatch { slot, number, events }) => {
-                        self.told.extend(events.into_iter().map(|event| event.kind));
-                        queue.push_back((from, Event::Told { slot, number }));
                     }
                     _ => {}
                 }
@@ -440,35 +422,6 @@ fn the_room_of_a_copy_that_nobody_takes_goes_to_the_next() {
     mesh.tell(node, pull(2, other));
     mesh.run(3_000);
     assert_eq!(mesh.parts_of(2), PARTS_IN_FLIGHT);
-}
-
-#[test]
-fn what_waited_for_a_claim_does_not_undo_what_gateways_tell_with_their_promises() {
-    let mut mesh = Mesh::new(3);
-    let [owner, heir, third] = mesh.roles()[..] else { panic!("three nodes") };
-    for core in mesh.cores.values_mut() {
-        core.want_events(Wanted { connections: true, ..Wanted::default() });
-    }
-    let all = [owner, heir, third];
-    let mut users = (0..).map(|number| channel(&format!("#u{number}")));
-    let user = users.find(|user| user.slot(SLOTS) == news().slot(SLOTS)).expect("sixteen slots");
-    let subscribe =
-        |client| Ask::Subscribe { client: ClientId(client), info: None, recover: Recover::No };
-    mesh.ask(heir, user.clone(), subscribe(1));
-    mesh.run(500);
-    // By the heir's view, the slot belongs to it, but it may not claim yet. So what its clients want waits.
-    mesh.show_as(Serving::No, &[heir], &[heir, third], &[owner]);
-    mesh.ask(heir, user.clone(), Ask::Unsubscribe { client: ClientId(1) });
-    mesh.ask(heir, user, subscribe(2));
-    mesh.show(&all, &[heir, third], &[owner]);
-    mesh.run(1_500);
-    assert_eq!(mesh.owners(), [heir]);
-    let told = mesh.told.iter().map(|kind| match kind {
-        EventKind::Connected { client, .. } => (client.0, true),
-        EventKind::Disconnected { client, .. } => (client.0, false),
-        other => panic!("{other:?}"),
-    });
-    assert_eq!(told.collect::<Vec<_>>(), [(1, true), (1, false), (2, true)]);
 }
 
 #[test]

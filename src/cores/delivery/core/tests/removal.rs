@@ -72,3 +72,18 @@ fn a_removed_publication_whose_answer_is_lost_was_published() {
     let published = Reply::Published { position: None, copies: 2 };
     assert_eq!(mesh.replies.get(&first), Some(&published));
 }
+
+#[test]
+fn a_removal_covers_a_publication_that_only_the_follower_has_acknowledged() {
+    let mut mesh = Mesh::new();
+    let [_, follower, third] = mesh.roles();
+    mesh.publish(follower, "a");
+    // The follower answers its own client, while the owner doesn't know yet that two nodes hold the publication.
+    mesh.lost = |frame| matches!(frame, PeerFrame::Replicated { .. });
+    mesh.publish(follower, "b");
+    let removal = mesh.begin(third, alice(), Ask::Operation(Body::RemoveHistory));
+    mesh.lost = |_| false;
+    mesh.run(2_000);
+    assert_eq!(mesh.replies.get(&removal), Some(&Reply::Changed { copies: 2 }));
+    assert_eq!(mesh.history(third), Ok(0));
+}

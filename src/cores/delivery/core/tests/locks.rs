@@ -1,0 +1,117 @@
+//! A lock, as `SET NX` takes it, while its owner can't commit. Uncommitted changes are never shown, and they
+//! contradict no reply when that owner comes back.
+use super::*;
+use crate::protocol::value::{
+    Condition, KeySpace, Lifespan, ValueAnswer, ValueEdit, ValueOperation, ValueQuery, ValueReply,
+    ValueRequest, ValueStep,
+};
+
+/// A key in alice's slot, so that [`Mesh::roles`] applies to it.
+fn key() -> ValueKey {
+    let mut keys = (0_u32..).flat_map(|n| ValueKey::new(KeySpace::Database(0), &n.to_le_bytes()));
+    keys.find(|key| key.slot(SLOTS) == alice().slot(SLOTS)).expect("sixteen slots")
+}
+
+fn operation(step: ValueStep) -> Ask {
+    let request = Arc::new(ValueRequest::Run(step.into()));
+    Ask::Operation(Body::Values(ValueOperation { request, moved: false }))
+}
+
+fn lock(holder: &'static str) -> Ask {
+    let set = ValueStep::new(key(), ValueEdit::Set(holder.into(), Lifespan::Endless));
+    operation(set.only_if(Condition::Absent))
+}
+
+fn unlock() -> Ask {
+    operation(ValueStep::new(key(), ValueEdit::Delete))
+}
+
+fn read() -> Ask {
+    Ask::Read(Query::Values(ValueQuery::Read(key())))
+}
+
+/// Whether a reply grants the lock, or its error.
+fn is_granted(reply: Reply) -> Result<bool, ErrorCode> {
+    match reply {
+        Reply::Values(ValueReply::Ran(outcomes)) => Ok(outcomes[0].is_done()),
+        Reply::Failed(code) => Err(code),
+        other => panic!("not the reply to a step: {other:?}"),
+    }
+}
+
+/// The holder of the lock, by the reply to a read.
+fn holder(reply: Reply) -> Option<Bytes> {
+    match reply {
+        Reply::Value(ValueAnswer::State(state)) => state.value.map(|value| value.bytes),
+        other => panic!("no value: {other:?}"),
+    }
+}
+
+fn is_replication(frame: &PeerFrame) -> bool {
+    matches!(frame, PeerFrame::Replicate { .. })
+}
+
+/// Adds a node that has clients and owns nothing.
+fn add_gateway(mesh: &mut Mesh) -> Incarnation {
+    let (members, gateway) = (mesh.roles(), Incarnation(9));
+    mesh.cores.insert(gateway, Core::new(gateway, SETTINGS, 9));
+    mesh.show(&[gateway], &members, &[]);
+    gateway
+}
+
+/// Cuts the owner off until `meanwhile` has run. The other two nodes take its slots over.
+fn without_owner(mesh: &mut Mesh, meanwhile: impl FnOnce(&mut Mesh)) {
+    let all @ [owner, heir, third] = mesh.roles();
+    let absent = mesh.cores.remove(&owner).expect("an owner");
+    mesh.lost = |_| false;
+    mesh.see(&[heir, third]);
+    mesh.run(500);
+    meanwhile(mesh);
+    mesh.cores.insert(owner, absent);
+    mesh.see(&all);
+    mesh.run(2_000);
+}
+
+#[test]
+fn a_read_does_not_show_a_lock_that_is_lost_with_its_owner() {
+    let mut mesh = Mesh::new();
+    let [owner, _, gateway] = mesh.roles();
+    mesh.lost = is_replication;
+    mesh.begin(owner, alice(), lock("a"));
+    let reading = mesh.begin(gateway, alice(), read());
+    mesh.run(100);
+    mesh.lost = |_| false;
+    mesh.kill(owner);
+    assert_eq!(holder(mesh.replies.remove(&reading).expect("a reply")), None);
+}
+
+#[test]
+fn an_owner_that_comes_back_does_not_grant_a_lock_that_its_successor_gave_away() {
+    let mut mesh = Mesh::new();
+    let ([.., gateway], paused) = (mesh.roles(), add_gateway(&mut mesh));
+    mesh.lost = is_replication;
+    let first = mesh.begin(paused, alice(), lock("a"));
+    let core = mesh.cores.remove(&paused).expect("a gateway");
+    without_owner(&mut mesh, |mesh| assert_eq!(is_granted(mesh.ask(gateway, lock("b"))), Ok(true)));
+    // The retry reaches the first owner, which still has the reply that it never sent.
+    mesh.cores.insert(paused, core);
+    mesh.run(500);
+    assert_eq!(mesh.replies.remove(&first).map(is_granted), Some(Err(ErrorCode::Internal)));
+    assert_eq!(holder(mesh.ask(gateway, read())), Some("b".into()));
+}
+
+#[test]
+fn a_refused_lock_is_not_taken_when_an_earlier_owner_comes_back() {
+    let mut mesh = Mesh::new();
+    let ([.., gateway], dying) = (mesh.roles(), add_gateway(&mut mesh));
+    assert_eq!(is_granted(mesh.ask(dying, lock("a"))), Ok(true));
+    // The owner releases the lock and grants it again, but commits neither. Only the second request is retried.
+    mesh.lost = is_replication;
+    mesh.begin(dying, alice(), unlock());
+    mesh.cores.remove(&dying);
+    let second = mesh.begin(gateway, alice(), lock("b"));
+    without_owner(&mut mesh, |mesh| {
+        assert_eq!(mesh.replies.remove(&second).map(is_granted), Some(Ok(false)));
+    });
+    assert_eq!(holder(mesh.ask(gateway, read())), Some("a".into()));
+}
