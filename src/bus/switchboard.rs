@@ -8,6 +8,8 @@ mod hearing;
 mod members;
 mod partner;
 mod table;
+#[cfg(test)]
+mod tests;
 mod word;
 
 use std::collections::BTreeMap;
