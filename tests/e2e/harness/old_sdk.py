@@ -1,6 +1,7 @@
 """Released versions of the Python SDK, each in a venv of its own, driven by `old_sdk_driver.py`."""
 
 import asyncio
+import fcntl
 import json
 import pathlib
 import shutil
@@ -8,13 +9,10 @@ import subprocess
 import sys
 from typing import Self
 
-import pytest
-
 from .events import Events
 
 E2E = pathlib.Path(__file__).parents[1]
 VENVS = pathlib.Path("target/e2e/old").resolve()
-INSTALL_S = 120
 
 
 def interpreter(version: str) -> str:
@@ -23,19 +21,20 @@ def interpreter(version: str) -> str:
 
 
 def install(version: str) -> None:
-    """Installs a version if it isn't there. Skips the test if that fails."""
+    """Installs a version if it isn't there. Parallel test processes take turns."""
     wanted = E2E / f"requirements-python-sdk-{version}.txt"
     venv = VENVS / version
     installed = venv / "installed.txt"
-    if not installed.exists() or installed.read_text() != wanted.read_text():
+    VENVS.mkdir(parents=True, exist_ok=True)
+    with (VENVS / f"{version}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if installed.exists() and installed.read_text() == wanted.read_text():
+            return
         shutil.rmtree(venv, ignore_errors=True)
         pip = [interpreter(version), "-m", "pip", "install", "--quiet", "--no-input", "--no-deps"]
-        try:
-            for command in ([sys.executable, "-m", "venv", str(venv)], [*pip, "-r", str(wanted)]):
-                subprocess.run(command, check=True, capture_output=True, timeout=INSTALL_S)
-        except (subprocess.SubprocessError, OSError) as error:
-            why = getattr(error, "stderr", None) or str(error).encode()
-            pytest.skip(f"{wanted.name} can't be installed: {why.decode(errors='replace')[-300:]}")
+        for command in ([sys.executable, "-m", "venv", str(venv)], [*pip, "-r", str(wanted)]):
+            done = subprocess.run(command, check=False, capture_output=True, text=True)
+            assert done.returncode == 0, f"{wanted.name} can't be installed: {done.stdout}{done.stderr}"
         shutil.copy(wanted, installed)
 
 
