@@ -20,9 +20,9 @@ from harness.failover import CAUGHT_UP_S, Plan, Report
 from harness.figures import add_numbers, machine, parser, tell
 from harness.latency import latency, used
 from harness.listeners import read_all, running, subscribers
-from harness.node import START_S
 from harness.recorder import Recorder
 from harness.traffic import Traffic
+from harness.waiting import DEADLINE_S
 
 HOME_S = 180.0
 POLL_S = 0.02
@@ -230,7 +230,7 @@ async def grown(size, options):
         async def joins():
             node = c.node("joining")
             node.launch()
-            await node.ready(START_S if size <= LARGE else HOME_S, poll_s(c))
+            await node.ready(DEADLINE_S if size <= LARGE else HOME_S, poll_s(c))
 
         found["death"] = await change(c, death)
         found["join"] = await change(c, joins)

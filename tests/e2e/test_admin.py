@@ -1,5 +1,6 @@
 """The admin page in Chromium: real clusters, a node that dies while the page is open, odd names, and acts that ask."""
 
+import asyncio
 import contextlib
 import os
 import pathlib
@@ -9,7 +10,8 @@ from collections.abc import AsyncIterator
 
 import aiohttp
 import pytest
-from harness import API_KEY, Node, Raw, cluster, eventually, token
+from harness import API_KEY, RARE_PINGS, Node, Raw, cluster, eventually, token
+from harness.listeners import running
 from harness.redis import RedisClient, redis_cluster
 from playwright.async_api import Page, async_playwright, expect
 from test_browser import FLAGS
@@ -20,8 +22,6 @@ SCREENSHOTS = pathlib.Path(os.environ.get("ORBWEB_SCREENSHOTS", "target/screensh
 # Those that the manual shows. With `ORBWEB_WRITE_MANUAL=1` they are renewed.
 MANUAL = {"cluster": "docs/admin.png", "user": "docs/admin-user.png"}
 PHONE = {"width": 390, "height": 844}
-# The clients of these tests read little, and answer no pings.
-QUIET = ("--set", "client.ping_interval=10m")
 # A browser that took this name for HTML would change the page's title.
 ODD = "<img src=x onerror=document.title='broken'>"
 
@@ -52,6 +52,13 @@ async def device(node: Node, user: str, name: str, *channels: str) -> AsyncItera
     async with await Raw.dial(node.ws) as client:
         await client.connect(token=token(user, channels=list(channels)), name=name, version="2.1")
         yield client
+
+
+async def chatter(node: Node) -> None:
+    """Publishes to the lobby until it is cancelled."""
+    while True:
+        await node.call("publish", channel="chat:lobby", data=1)
+        await asyncio.sleep(0.1)
 
 
 async def shoot(page: Page, name: str) -> None:
@@ -87,15 +94,14 @@ async def test_nothing_is_served_without_a_key() -> None:
 
 
 async def test_a_death_a_join_and_a_drain_are_seen_on_the_page_of_another_node() -> None:
-    async with cluster(3, args=QUIET) as c, contextlib.AsyncExitStack() as people, opened(c[0]) as page:
+    async with cluster(3, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as people, opened(c[0]) as page:
         verdict, nodes = page.locator("#verdict"), page.locator("#nodes")
         for number in range(6):
             await people.enter_async_context(device(c[number // 2 % 3], f"user-{number}", "phone", "chat:lobby"))
         totals = page.locator("#totals div")
         await expect(totals.nth(1)).to_have_text("clients6")
-        for number in range(40):
-            await c[0].call("publish", channel="chat:lobby", data=number)
-        await expect(totals.nth(2)).to_have_text(re.compile(r"^messages/s to clients[1-9]"))
+        async with running(chatter(c[0])):
+            await expect(totals.nth(2)).to_have_text(re.compile(r"^messages/s to clients[1-9]"))
         await expect(verdict).to_contain_text("All is well")
         await expect(nodes.locator("h3")).to_have_text(["n1up", "n2up", "n3up"])
         await expect(page.locator("#ring .link")).to_have_count(3)
@@ -118,7 +124,7 @@ async def test_a_death_a_join_and_a_drain_are_seen_on_the_page_of_another_node()
 async def test_users_and_channels_are_found_and_acts_ask_first() -> None:
     room = "chat:lobby"
     async with (
-        cluster(2, args=QUIET) as c,
+        cluster(2, args=RARE_PINGS) as c,
         device(c[0], ODD, "phone", room),
         device(c[1], "bob", "laptop", room) as bob,
         opened(c[0]) as page,
@@ -165,7 +171,7 @@ async def test_users_and_channels_are_found_and_acts_ask_first() -> None:
             return await page.locator("#lists section").first.get_by_text(room).count() > 0
 
         await page.get_by_role("link", name="Top").click()
-        await eventually(counted, 8, "the room is among the busiest channels", 0.2)
+        await eventually(counted, what="the room is among the busiest channels", poll=0.2)
         await shoot(page, "top")
 
 

@@ -8,13 +8,11 @@ import time
 from collections.abc import AsyncIterator, Iterator
 
 from cent import AsyncClient, PresenceRequest, PublishRequest, SubscribeRequest, UnsubscribeRequest
-from harness import Cluster, api, cluster, connect, token
+from harness import DEADLINE_S, Cluster, api, cluster, connect, token
 from harness.python_client import PythonClient
 
 # How many backends call at the same time. Each makes one call after the other.
 BACKENDS = 9
-# How long a message may take that was published before the last call ended.
-PATIENCE_S = 3.0
 
 
 @contextlib.asynccontextmanager
@@ -30,9 +28,9 @@ def balanced(servers: dict[str, AsyncClient]) -> Iterator[tuple[AsyncClient, ...
 
 
 async def arrived(clients: list[PythonClient], wanted: int) -> None:
-    """Waits until each client has so many publications, or for as long as they may take."""
+    """Waits until each client has so many publications, or until the deadline."""
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(DEADLINE_S):
             while any(len(one.events.seen("publication")) < wanted for one in clients):
                 await asyncio.sleep(0.05)
 

@@ -1,7 +1,5 @@
 """Calls of the server API whose meaning is that of Centrifugo, on several nodes."""
 
-import os
-
 import pytest
 from cent import (
     ChannelsRequest,
@@ -11,9 +9,6 @@ from cent import (
     UnsubscribeRequest,
 )
 from harness import Cluster, api, call, cluster, connect, token
-
-# The binary of a released version, as `.ci/released` builds it.
-RELEASED = os.environ.get("ORBWEB_RELEASED")
 
 
 async def test_a_client_without_a_user_is_controlled_through_any_node(sdk: str) -> None:
@@ -63,10 +58,10 @@ async def test_a_key_counts_without_a_history_also_after_the_death_of_the_owner(
             assert [got["data"] for got in alice.events.seen("publication")] == ["once", "last"]
 
 
-@pytest.mark.skipif(RELEASED is None, reason="ORBWEB_RELEASED names no released binary")
-async def test_released_nodes_remember_such_keys_too() -> None:
+@pytest.mark.upgrade
+async def test_released_nodes_remember_such_keys_too(released: str) -> None:
     async with cluster(1) as c, api(c[0]) as server:
-        old = await c.add(binary=RELEASED)
+        old = await c.add(binary=released)
         await c.settled()
         channel = await c.key(old, prefix="room")
         async with (

@@ -2,10 +2,8 @@
 
 import asyncio
 import json
-import shutil
 
 import aiohttp
-import pytest
 from cent import (
     BatchRequest,
     PresenceStatsRequest,
@@ -48,7 +46,6 @@ async def php(node: Node) -> list[tuple[int, dict[str, object]]]:
     return [tuple(json.loads(line)) for line in output.splitlines()]
 
 
-@pytest.mark.skipif(shutil.which("php") is None, reason="needs php-cli and php-curl")
 async def test_php_subscribes_publishes_and_unsubscribes() -> None:
     async with cluster(1) as c, await connect("python", c[0], token=token("alice")) as alice:
         answers = await php(c[0])
@@ -96,5 +93,5 @@ async def test_lines_of_commands_with_the_key_in_the_address() -> None:
                 assert refused["error"]["message"].startswith("unknown channel: ")
                 assert [it["data"] for it in history["result"]["publications"]] == [{"n": 1}]
             assert await c[0].get_status_code(f"/api/status?api_key={key}") == status
-        assert "node.listening" in c[0].log
+        await c[0].says("node.listening")
         assert API_KEY not in c[0].log and "k-wrong-5d1c" not in c[0].log

@@ -6,7 +6,7 @@ import pathlib
 import shutil
 
 import pytest
-from harness import Cable, Node, cluster, eventually, token
+from harness import DEADLINE_S, Cable, Node, cluster, eventually, token
 from playwright.async_api import async_playwright, expect
 
 pytestmark = pytest.mark.browser
@@ -22,7 +22,7 @@ FLAGS = [
     "--disable-component-update",
     "--disable-sync",
 ]
-expect.set_options(timeout=8000)
+expect.set_options(timeout=DEADLINE_S * 1000)
 
 
 @contextlib.asynccontextmanager
@@ -127,7 +127,7 @@ async def test_a_page_hears_a_channel_without_any_sdk() -> None:
                 await publisher.post("publish", channel="long:news", data=text)
                 return await page.evaluate("text => heard.includes(text)", text)
 
-            await eventually(heard, 10, f"the page hears {text!r}", 0.1)
+            await eventually(heard, what=f"the page hears {text!r}", poll=0.1)
 
         await hears("at first", c[0])
         (connection,) = (await c[0].call("connections", user="alice"))["connections"].values()
@@ -165,10 +165,10 @@ async def test_the_documented_page_gets_a_new_token_when_the_old_one_ends() -> N
                 await c[0].call("publish", channel="news", data=text)
                 return f"news {text}" in heard
 
-            await eventually(has_heard, 10, f"the page hears {text!r}", 0.1)
+            await eventually(has_heard, what=f"the page hears {text!r}", poll=0.1)
 
         await hears("with the first token")
-        await eventually(lambda: asked == 2, 10, "the page asks for another token", 0.1)
+        await eventually(lambda: asked == 2, what="the page asks for another token", poll=0.1)
         await hears("with the second token")
         connections = (await c[0].call("connections", user="alice"))["connections"]
         assert (len(connections), asked) == (1, 2)

@@ -37,7 +37,7 @@ async def test_messages_wait_for_a_node_that_stands_still_and_its_subscribers_ar
             async def is_missed() -> bool:
                 return len(await c[0].members()) == 2
 
-            await eventually(is_missed, 20, "the node is taken for dead")
+            await eventually(is_missed, what="the node is taken for dead")
             await publisher.pipeline([("PUBLISH", "ab"[n % 2], n) for n in range(100, 200)])
         finally:
             c[2].resume()
@@ -63,7 +63,7 @@ async def test_processes_and_clients_share_a_namespace_and_get_each_message_once
         assert await publisher("PUBLISH", "long:room", "1") == 0
         sent = [*texts, long, b"\xff"]
         assert set(await publisher.pipeline([("PUBLISH", "chat:room", text) for text in sent])) == {3}
-        seen = await alice.events.count(601, "publication", within=30)
+        seen = await alice.events.count(601, "publication")
         assert [event["data"] for event in seen] == [*range(600), "/w=="]
         assert {event["tags"]["via"] for event in seen} == {"redis"}
         assert await c[0].counter("orbweb_bus_unshared_total") == 1

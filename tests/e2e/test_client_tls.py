@@ -8,7 +8,7 @@ import ssl
 import subprocess
 
 import pytest
-from harness import Node, Raw, eventually, token
+from harness import DEADLINE_S, Node, Raw, eventually, token
 from harness.node import free_port, orbweb
 
 HOST = "127.0.0.1"
@@ -66,14 +66,14 @@ class Secured(Node):
     async def reload(self, event: str) -> None:
         said = self.log.count(event)
         self.process.send_signal(signal.SIGHUP)
-        await eventually(lambda: self.log.count(event) > said, 5, event)
+        await eventually(lambda: self.log.count(event) > said, what=event)
 
 
 async def answer(port: int, request: bytes) -> bytes:
     """Everything that a port answers, until it ends the connection."""
     reader, writer = await asyncio.open_connection(HOST, port)
     writer.write(request)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(DEADLINE_S):
         said = await reader.read()
     writer.close()
     return said
@@ -81,7 +81,7 @@ async def answer(port: int, request: bytes) -> bytes:
 
 def knock(port: int, context: ssl.SSLContext) -> None:
     """Connects, and tells the node if that fails."""
-    with socket.create_connection((HOST, port), 5) as io:
+    with socket.create_connection((HOST, port), DEADLINE_S) as io:
         context.wrap_socket(io, server_hostname="localhost").close()
 
 
@@ -99,7 +99,7 @@ async def test_clients_stay_while_the_certificate_is_replaced(tmp_path: pathlib.
                 await bob.connect(token=token("bob"))
                 with pytest.raises(ssl.SSLCertVerificationError):
                     await asyncio.to_thread(knock, node.port, before)
-                await eventually(lambda: "refuses the certificate" in node.log, 5, "a line about it")
+                await eventually(lambda: "refuses the certificate" in node.log, what="a line about it")
                 await alice.call(subscribe={"channel": "news"})
                 # Longer than one record, and than what the sockets hold.
                 text = "x" * 60_000
@@ -125,14 +125,14 @@ async def test_clients_of_the_wrong_port_are_told(tmp_path: pathlib.Path) -> Non
         await node.start()
         said = await answer(node.port, b"GET /connection/websocket HTTP/1.1\r\nhost: n1\r\n\r\n")
         assert said.startswith(b"HTTP/1.1 400 ") and b"https:// or wss://" in said
-        await eventually(lambda: "a request without TLS" in node.log, 5, "a line about it")
+        await eventually(lambda: "a request without TLS" in node.log, what="a line about it")
         with pytest.raises((ssl.SSLError, ConnectionError)):
             await asyncio.to_thread(knock, node.admin_port, ssl.create_default_context())
 
         async def counted() -> bool:
             return await node.counter("orbweb_gateway_refused_tls_total") == 2
 
-        await eventually(counted, 5, "both are counted")
+        await eventually(counted, what="both are counted")
     finally:
         node.kill()
 
@@ -149,12 +149,12 @@ async def test_commands_reach_a_node_that_speaks_only_tls(tmp_path: pathlib.Path
             done = orbweb("status", *config, env=listen, check=False)
             return done.stdout if done.returncode == 0 else ""
 
-        assert f"https://{HOST}:{node.port}" in await eventually(asked, 10, "a status")
+        assert f"https://{HOST}:{node.port}" in await eventually(asked, what="a status")
         named = ["status", "--node", f"https://localhost:{node.port}", *config]
         assert "n1" in orbweb(*named, env={"SSL_CERT_FILE": files["cert"]}).stdout
         refused = orbweb(*named, check=False)
         assert refused.returncode == 1 and "certificate" in refused.stderr
-        assert "has left" in orbweb("drain", *config, env=listen, within=20, check=False).stdout
+        assert "has left" in orbweb("drain", *config, env=listen, check=False).stdout
         assert await node.exit_code() == 0
     finally:
         if node.running:

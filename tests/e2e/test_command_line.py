@@ -9,7 +9,7 @@ import subprocess
 
 import aiohttp
 import pytest
-from harness import cluster, connect, eventually
+from harness import DEADLINE_S, cluster, connect, eventually
 from harness.node import BINARY, clean_environment, free_port, orbweb
 from harness.settings import API_KEY
 
@@ -43,15 +43,16 @@ async def demo(*arguments):
             await process.wait()
 
 
-async def says(process, pattern, within=15.0):
+async def says(process, pattern, within=DEADLINE_S):
     """Waits until the process has printed something."""
     return await eventually(
         lambda: re.search(pattern, process.text), within, f"{pattern!r}, in:\n{process.text}"
     )
 
 
-async def test_demo_runs_a_cluster_without_a_terminal_and_ends_by_itself():
-    async with demo("--for", "8s") as process:
+@pytest.mark.xdist_group("demo")
+async def test_demo_runs_a_cluster_without_a_terminal_until_it_is_stopped():
+    async with demo() as process:
         key = (await says(process, r"--api-key (\S+)"))[1]
         urls = re.findall(r"(http://\S+)/demo", process.text)
         assert len(urls) == 3
@@ -67,7 +68,8 @@ async def test_demo_runs_a_cluster_without_a_terminal_and_ends_by_itself():
             await bob.events.next("publication", data="over there")
         text = await asyncio.to_thread(orbweb, "status", "--node", urls[2], "--api-key", key)
         assert all(f"demo-{number}" in text.stdout for number in (1, 2, 3)), text.stdout
-        assert await asyncio.wait_for(process.wait(), 15) == 0
+        process.send_signal(signal.SIGTERM)
+        assert await asyncio.wait_for(process.wait(), DEADLINE_S) == 0
         async with aiohttp.ClientSession() as session:
             for url in urls:
                 with pytest.raises(aiohttp.ClientConnectionError):
@@ -84,12 +86,12 @@ async def test_alone_it_serves_one_node_and_says_where():
     )
     try:
         said = b""
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE_S):
             while b"peers" not in said:
                 said += await process.stdout.readline()
         assert f"ws://127.0.0.1:{port}/connection/websocket" in said.decode()
         await eventually(
-            lambda: asyncio.to_thread(ready, f"http://127.0.0.1:{port}"), 5, "it is ready"
+            lambda: asyncio.to_thread(ready, f"http://127.0.0.1:{port}"), what="it is ready"
         )
     finally:
         process.send_signal(signal.SIGINT)
@@ -142,7 +144,7 @@ async def test_a_command_at_the_wrong_address_of_a_node_says_so(tmp_path):
                     assert done.returncode == 1 and said in done.stderr, done
                 return True
 
-            await eventually(told, 10, said)
+            await eventually(told, what=said)
 
 
 async def test_status_shows_which_version_links_speak():
@@ -157,7 +159,7 @@ async def test_status_shows_which_version_links_speak():
             assert [row[at:].split()[0] for row in rows] == ["4"] * 3, table
             return True
 
-        await eventually(all_linked, 10, "every node has links of version 4 with both others")
+        await eventually(all_linked, what="every node has links of version 4 with both others")
 
 
 async def statuses(node):
@@ -168,6 +170,7 @@ async def statuses(node):
     return json.loads(whole.stdout), table.stdout
 
 
+@pytest.mark.timing  # the state lasts for two seconds
 async def test_who_was_away_sees_itself_outside_as_the_others_do():
     async with cluster(3) as c:
         key = await c.key(c[2])

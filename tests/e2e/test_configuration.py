@@ -3,7 +3,7 @@
 import asyncio
 import pathlib
 
-from harness import cluster, connect
+from harness import cluster, connect, eventually
 from harness.node import clean_environment, free_port, orbweb
 from harness.settings import API_KEY
 
@@ -39,6 +39,7 @@ async def test_nodes_that_share_a_new_configuration_form_a_cluster(tmp_path: pat
 
 async def test_a_node_with_published_secrets_runs_and_says_so() -> None:
     async with cluster(1, config=PUBLISHED, mesh=False) as c:
+        await eventually(lambda: c[0].log.count("config.questionable") >= 2, what="two warnings")
         warnings = [line for line in c[0].log.splitlines() if "config.questionable" in line]
         assert len(warnings) == 2, c[0].log
         assert "`token.hmac_secret` is the example" in warnings[0], warnings

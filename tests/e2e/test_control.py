@@ -13,7 +13,7 @@ from cent import (
     SubscribeRequest,
     UnsubscribeRequest,
 )
-from harness import Node, SdkError, api, call, cluster, connect, start_client, token
+from harness import Node, SdkError, api, call, cluster, connect, start_client, time_limit, token
 
 # SDKs stay disconnected after it.
 INVALID_TOKEN = 3500
@@ -23,11 +23,12 @@ FORCED = 3503
 async def refused(sdk: str, node: Node, **claims: str | int) -> None:
     """Checks that a token of Alice isn't accepted, and that the SDK gives up."""
     async with await start_client(sdk, node, token=token("alice", **claims)) as client:
-        ended = await client.events.next("disconnected", 10)
+        ended = await client.events.next("disconnected")
         assert ended["code"] == INVALID_TOKEN
         assert not client.events.seen("connected")
 
 
+@pytest.mark.has_timing
 async def test_a_revoked_token_stays_out_also_after_the_death_of_the_owner(sdk: str) -> None:
     async with cluster(3) as c:
         owner = c.named(await c[0].owner("alice"))
@@ -38,11 +39,10 @@ async def test_a_revoked_token_stays_out_also_after_the_death_of_the_owner(sdk: 
             await connect(sdk, there, token=token("alice", **lost)) as thief,
             await connect(sdk, other, token=token("alice", **kept)) as alice,
         ):
-            began = time.monotonic()
-            held = await call(other, "revoke_token", user="alice", uid="lost")
-            assert held == {"copies": 2}
-            assert (await thief.events.next("disconnected", 1))["code"] == INVALID_TOKEN
-            assert time.monotonic() - began < 1
+            with time_limit(1):
+                held = await call(other, "revoke_token", user="alice", uid="lost")
+                assert held == {"copies": 2}
+                assert (await thief.events.next("disconnected"))["code"] == INVALID_TOKEN
             for node in c:
                 await refused(sdk, node, **lost)
             assert not alice.events.seen("disconnected")
@@ -52,7 +52,8 @@ async def test_a_revoked_token_stays_out_also_after_the_death_of_the_owner(sdk: 
             assert len(alice.events.seen("connected")) == 1
 
             await call(there, "invalidate_user_tokens", user="alice")
-            assert (await alice.events.next("disconnected", 1))["code"] == INVALID_TOKEN
+            with time_limit(1):
+                assert (await alice.events.next("disconnected"))["code"] == INVALID_TOKEN
         await refused(sdk, other, **kept)
         new = token("alice", iat=int(time.time()) + 2)
         await (await connect(sdk, there, token=new)).close()

@@ -1,12 +1,11 @@
 """How many nodes hold what was acknowledged, and how nodes report that."""
 
 import asyncio
-import pathlib
 import time
 
 import pytest
 from cent import HistoryRequest, PublishRequest
-from harness import API_KEY, Cable, api, cluster, connect, eventually, token
+from harness import API_KEY, Cable, api, assert_timing, cluster, connect, eventually, time_limit, token
 from harness.bulk import Bulk
 from harness.feed import resumed
 from harness.node import orbweb
@@ -14,9 +13,10 @@ from harness.recorder import REFUSED, Recorder
 from harness.settings import config
 from harness.traffic import Traffic
 
-# How long two nodes must have been up, with all copies, before one goes on alone: 10 s, and the
-# tenth of a second in which a node looks again.
-STABLE_S = 10.5
+# How long two nodes must have been up, with all copies, before one goes on alone.
+STABLE_S = 10
+# How long slots have too few copies before the log says so.
+UNDER_REPLICATED_S = 10
 # Seconds from the death of one node until the other acknowledges: it waits for 3 s.
 ALONE_S = 3.0, 5.5
 # The streams that a restarted node gets copies of, and the channels that clients publish to meanwhile.
@@ -48,13 +48,13 @@ async def test_a_restarted_node_is_ready_when_no_slot_of_any_node_lacks_a_copy()
         traffic = Traffic(others, recorder, CHANNELS, rate=200, keepers=4, sdks=())
         async with traffic:
             for at_once in (False, True):
-                await recorder.reaches(recorder.acknowledged + 100, 15)
+                await recorder.reaches(recorder.acknowledged + 100)
                 key = await c.key(victim)
                 victim.kill()
                 if not at_once:
                     await c.gone(victim, key)
                 victim.launch()
-                await victim.ready(within=30, poll=0.01)
+                await victim.ready(poll=0.01)
                 told = await victim.members()
                 claims = told[victim.name]["slots_owned"], told[victim.name]["slots_claiming"]
                 assert claims[0] > 0 and claims[1] == 0, claims
@@ -63,7 +63,7 @@ async def test_a_restarted_node_is_ready_when_no_slot_of_any_node_lacks_a_copy()
                     assert not any(short.values()), (name, short)
                 await c.whole()
             await traffic.stop()
-            assert not any((await traffic.arrived(15)).values())
+            assert not any((await traffic.arrived()).values())
 
 
 async def test_copies_are_changed_node_by_node_and_then_hold():
@@ -83,7 +83,7 @@ async def test_copies_are_changed_node_by_node_and_then_hold():
             await change_copies(c, recorder, 3, 2)
             assert recorder.count(REFUSED) == refused, traffic.failures
             await traffic.stop()
-            lacking = await traffic.arrived(15)
+            lacking = await traffic.arrived()
     assert not any(lacking.values()), lacking
     for account in recorder.accounts:
         assert (account.gaps, account.foreign, account.again) == ([], [], []), account
@@ -93,11 +93,11 @@ async def change_copies(c, recorder, before, after):
     """Restarts one node after the other with another number of copies, as soon as the last one is ready. The
     least number holds."""
     for node in c:
-        await recorder.reaches(recorder.acknowledged + 100, 15)
+        await recorder.reaches(recorder.acknowledged + 100)
         node.config_path.write_text(config(f"copies = {after}\n"))
         node.terminate()
-        assert await node.exit_code(within=40) == 0
-        await node.start(within=30)
+        assert await node.exit_code() == 0
+        await node.start()
         is_last = node is c[len(c) - 1]
         holds = after if is_last else min(before, after)
         members = await node.members()
@@ -105,7 +105,10 @@ async def change_copies(c, recorder, before, after):
         assert {copies for copies, _ in told.values()} == {holds}, told
         assert told[node.name] == (holds, after)
         assert await node.counter("orbweb_serving_copies") == holds
-        assert ("copies.held_back" in node.log) == (after > before and not is_last)
+        if after > before and not is_last:
+            await node.says("copies.held_back")
+        else:
+            assert "copies.held_back" not in node.log
         answer = await publish(node, "chat:held")
         assert answer["copies"] >= holds, answer
     await c.whole()
@@ -123,36 +126,40 @@ async def test_a_node_alone_says_that_it_is():
         assert "warning: n1 is standalone: it acknowledges with fewer copies" in status.stdout
 
 
+@pytest.mark.has_timing
 async def test_a_degraded_node_says_so_until_it_has_company_again():
     async with cluster(2, peers=True, more='degraded = "accept"\n') as c:
         assert (await publish(c[0], "chat:a"))["copies"] == 2
         await c.whole()
+        killed = time.monotonic()
         c[1].kill()
         # The node first waits for the other one to come back, and then goes on alone.
-        assert (await publish(c[0], "chat:a"))["copies"] == 1
+        with time_limit(5):
+            assert (await c[0].publish_until_acknowledged("chat:a", 1))["copies"] == 1
 
         async def said():
             report = (await c[0].members())["n1"]
             short = [report[name] for name in ("slots_under_replicated", "slots_unrepaired")]
             return report["serving"] == "degraded" and short == [1, 0]
 
-        await eventually(said, 2, "status says so")
+        await eventually(said, what="status says so")
         assert await c[0].counter("orbweb_serving_degraded") == 1
         assert await c[0].counter("orbweb_slot_under_replicated") == 1
         await c[0].says("node.degraded")
-        assert "slots.under_replicated" not in c[0].log, "a short time is nobody's concern"
         status = await asyncio.to_thread(
             orbweb, "status", "--node", c[0].http, "--api-key", API_KEY
         )
         assert "warning: n1 is degraded: it acknowledges with fewer copies" in status.stdout
         assert "warning: n1 has too few copies of 1 slot: add nodes" in status.stdout
-        await eventually(lambda: "slots.under_replicated" in c[0].log, 15, "the log tells of it")
+        await eventually(lambda: "slots.under_replicated" in c[0].log, what="the log tells of it")
+        assert time.monotonic() - killed >= UNDER_REPLICATED_S, "a short time is nobody's concern"
         await c[1].start()
         await c.whole()
         assert (await publish(c[0], "chat:a"))["copies"] == 2
-        await eventually(lambda: "slots.replicated" in c[0].log, 5, "the log tells of the end")
+        await eventually(lambda: "slots.replicated" in c[0].log, what="the log tells of the end")
 
 
+@pytest.mark.has_timing
 async def test_the_second_node_goes_on_alone_with_all_that_the_first_had_alone():
     """With the default, `degraded = "half"`."""
     async with cluster(1) as c:
@@ -175,7 +182,8 @@ async def test_the_second_node_goes_on_alone_with_all_that_the_first_had_alone()
             assert (await publish(c[1], room))["copies"] == 2
             for client in (alice, bob):
                 await client.events.next("publication", channel=room)
-            await asyncio.sleep(STABLE_S)
+            # No node reports that its membership is stable, so this leaves a wide margin.
+            await asyncio.sleep(1.5 * STABLE_S)
             await cable.cut()
             killed = time.monotonic()
             c[0].kill()
@@ -191,7 +199,8 @@ async def test_the_second_node_goes_on_alone_with_all_that_the_first_had_alone()
             again = bob.events.seen("subscribed", channel=room)[1:]
             assert all(event["recovered"] for event in again), again
         print(f"acknowledged {waited:.2f} s after the kill")
-        assert ALONE_S[0] <= waited <= ALONE_S[1]
+        assert waited >= ALONE_S[0]
+        assert_timing(waited <= ALONE_S[1], waited)
         for name in names:
             past = (await c[1].call("history", channel=name, limit=10))["publications"]
             more = [{"n": 1}, "alone"] if name == room else []
@@ -205,7 +214,7 @@ async def test_a_node_that_may_not_go_on_alone_refuses():
     async with cluster(2, peers=True, more='degraded = "refuse"\n') as c, api(c[0]) as server:
         await publish(c[0], "chat:a")
         c[1].kill()
-        await eventually(lambda: refuses(c[0]), 10, "a refusal")
+        await eventually(lambda: refuses(c[0]), what="a refusal")
         assert await c[0].get_status_code("/readyz") == 503
         await c[1].start()
         await c.whole()

@@ -6,7 +6,8 @@ import contextlib
 import time
 from typing import Any
 
-from harness import Raw, cluster, token
+import pytest
+from harness import RARE_PINGS, Raw, assert_timing, cluster, token
 from harness.crowd import crowd
 from harness.insist import insist
 from harness.latency import latency
@@ -18,6 +19,7 @@ PUBLICATIONS = 5_000
 P99_US_MAX = 250_000
 
 
+@pytest.mark.timing
 async def test_all_members_of_a_room_ask_at_once_and_nobody_else_notices() -> None:
     run: dict[str, Any] = {}
     async with cluster(3, more=CONFIG.format(publications=PUBLICATIONS)) as c:
@@ -45,9 +47,10 @@ async def test_all_members_of_a_room_ask_at_once_and_nobody_else_notices() -> No
     assert found["deliver_us"]["p99"] < P99_US_MAX, found
 
 
+@pytest.mark.has_timing
 async def test_a_pattern_with_many_stars_for_long_names_holds_up_nobody() -> None:
     users, channels = 20, 120
-    async with cluster(1) as c, contextlib.AsyncExitStack() as stack:
+    async with cluster(1, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as stack:
 
         async def client(name: str, **claims: object) -> Raw:
             client = await stack.enter_async_context(await Raw.dial(c[0].ws))
@@ -66,4 +69,4 @@ async def test_a_pattern_with_many_stars_for_long_names_holds_up_nobody() -> Non
             longest = max(longest, time.monotonic() - began)
         found, _ = searching.result()
         assert found["channels"] == {}, found
-        assert longest * 1_000_000 < P99_US_MAX, f"a client waited for {longest:.2f} s"
+        assert_timing(longest * 1_000_000 < P99_US_MAX, f"a client waited for {longest:.2f} s")

@@ -6,8 +6,12 @@ import pty
 import re
 import termios
 
-from harness import eventually
+import pytest
+from harness import DEADLINE_S, eventually
 from harness.node import BINARY, clean_environment
+
+# Every demo tries the same ports first, so two of them must not start at once.
+pytestmark = pytest.mark.xdist_group("demo")
 
 
 async def start(*arguments, keys=asyncio.subprocess.PIPE, **env):
@@ -23,7 +27,7 @@ async def start(*arguments, keys=asyncio.subprocess.PIPE, **env):
 
 async def line_with(words, process):
     """The next line that has these words."""
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         while line := (await process.stdout.readline()).decode():
             if words in line:
                 return line
@@ -38,13 +42,13 @@ async def killed_and_back(process):
 
 
 async def test_a_key_kills_a_node_and_it_comes_back():
-    process = await start("--for", "60s")
+    process = await start("--for", "1h")
     try:
         await line_with("status", process)
         process.stdin.write(b"k")
         await killed_and_back(process)
         process.stdin.write(b"q")
-        assert await asyncio.wait_for(process.wait(), 10) == 0
+        assert await asyncio.wait_for(process.wait(), DEADLINE_S) == 0
     finally:
         if process.returncode is None:
             process.kill()
@@ -53,14 +57,14 @@ async def test_a_key_kills_a_node_and_it_comes_back():
 async def test_a_key_of_a_terminal_needs_no_enter_and_the_terminal_is_as_before():
     keyboard, terminal = pty.openpty()
     before = termios.tcgetattr(terminal)
-    process = await start("--for", "60s", keys=terminal)
+    process = await start("--for", "1h", keys=terminal)
     try:
         await line_with("press k", process)
-        await eventually(lambda: termios.tcgetattr(terminal) != before, 5, "single key presses")
+        await eventually(lambda: termios.tcgetattr(terminal) != before, what="single key presses")
         os.write(keyboard, b"k")
         await killed_and_back(process)
         os.write(keyboard, b"q")
-        assert await asyncio.wait_for(process.wait(), 10) == 0
+        assert await asyncio.wait_for(process.wait(), DEADLINE_S) == 0
         assert termios.tcgetattr(terminal) == before
     finally:
         if process.returncode is None:
@@ -69,13 +73,12 @@ async def test_a_key_of_a_terminal_needs_no_enter_and_the_terminal_is_as_before(
         os.close(terminal)
 
 
-async def test_it_ends_by_itself_and_leaves_nothing_behind():
-    process = await start("--nodes", "2", "--for", "4s")
-    folder = (await line_with("logs", process)).split()[1]
-    assert os.path.isdir(folder)
-    output = (await asyncio.wait_for(process.communicate(), 20))[0].decode()
+async def test_it_ends_by_itself_and_leaves_nothing_behind(tmp_path):
+    process = await start("--nodes", "2", "--for", "4s", keys=asyncio.subprocess.DEVNULL, TMPDIR=str(tmp_path))
+    # The time may be up before the nodes are ready. The next test shows that the logs are in this directory.
+    output = (await asyncio.wait_for(process.communicate(), DEADLINE_S))[0].decode()
     assert process.returncode == 0, output
-    assert not os.path.exists(folder)
+    assert os.listdir(tmp_path) == []
 
 
 async def test_nodes_end_with_the_demo_even_if_it_is_killed(tmp_path):
@@ -86,6 +89,7 @@ async def test_nodes_end_with_the_demo_even_if_it_is_killed(tmp_path):
     await line_with("status", process)
     process.kill()
     await process.wait()
+    assert os.listdir(tmp_path)
 
     async def refused():
         try:
@@ -94,4 +98,4 @@ async def test_nodes_end_with_the_demo_even_if_it_is_killed(tmp_path):
             return True
         writer.close()
 
-    await eventually(refused, 10, "the nodes end, too")
+    await eventually(refused, what="the nodes end, too")

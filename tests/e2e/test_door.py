@@ -5,7 +5,7 @@ import contextlib
 import re
 from collections.abc import Awaitable, Callable
 
-from harness import Node, cluster, eventually, token
+from harness import RARE_PINGS, Node, cluster, eventually, token
 from harness.guests import Guest, Guests
 
 # The soft and the hard limit: the node must raise the first, and live with the second.
@@ -18,13 +18,13 @@ def refusals(node: Node) -> list[str]:
 
 
 async def test_a_node_with_more_clients_than_files_goes_on_and_tells_the_others() -> None:
-    async with cluster(2, start=False) as c, Guests() as guests:
+    async with cluster(2, start=False, args=RARE_PINGS) as c, Guests() as guests:
         c[0].prefix = FILES
         for node in c:
             node.launch()
         await asyncio.gather(*(node.ready() for node in c))
         await c.settled()
-        assert "files.few" in c[0].log
+        await c[0].says("files.few")
 
         async def healthy() -> None:
             """Health checks, metrics and the API are answered, and the link works."""
@@ -45,7 +45,7 @@ async def test_a_node_with_more_clients_than_files_goes_on_and_tells_the_others(
             assert "open files" in answer.text
         # Connections that say nothing take no place from others either.
         silent = [await asyncio.open_connection(c[0].host, c[0].port) for _ in range(60)]
-        await eventually(healthy_again(healthy), 10)
+        await eventually(healthy_again(healthy))
         for _, writer in silent:
             writer.transport.abort()
         assert len(refusals(c[0])) <= 3, refusals(c[0])
@@ -92,7 +92,7 @@ async def test_addresses_behind_a_trusted_proxy_have_limits_of_their_own() -> No
         assert await come("10.0.0.2") == 101
         assert await come("10.0.0.2, 10.0.0.1") == 503, "what a client claims doesn't count"
         assert await c[0].counter("orbweb_gateway_refused_address_connections_total") == 2
-        [line] = refusals(c[0])
+        [line] = await eventually(lambda: refusals(c[0]))
         assert "address_connections" in line and "10.0.0.1" in line
 
 
@@ -107,10 +107,18 @@ async def test_a_user_has_limits_over_all_connections() -> None:
         assert closed["close"] == 3504 and "per_user.connections_max" in closed["reason"]
         third.leave()
         publish = {"id": 2, "publish": {"channel": "#alice", "data": 1}}
-        replies = [await guests.present[number % 2].call(publish) for number in range(6)]
         # No client may publish there anyway. The node says so as long as the rate allows an answer.
-        codes = [reply["error"]["code"] for reply in replies]
-        assert codes[0] == 103 and codes[-1] == 111, codes
+        assert (await guests.present[0].call(publish))["error"]["code"] == 103
+
+        async def is_limited() -> bool:
+            """Each connection alone stays within the rate: the checks are a second apart."""
+            replies = await asyncio.gather(*(twice(guest) for guest in guests.present))
+            return any(111 in codes for codes in replies)
+
+        async def twice(guest: Guest) -> list[int]:
+            return [(await guest.call(publish))["error"]["code"] for _ in range(2)]
+
+        await eventually(is_limited, poll=1.0)
         assert await c[0].counter("orbweb_gateway_refused_user_connections_total") == 1
 
 
@@ -132,7 +140,7 @@ async def test_origins_are_compared_as_browsers_write_them() -> None:
         assert status == 403
         for _ in range(20):
             await come("https://evil.example", host="a.org")
-        [line] = refusals(node)
+        [line] = await eventually(lambda: refusals(node))
         for word in ("https://evil.example", "a.org", "client.allowed_origins"):
             assert word in text and word in line
         assert await node.counter("orbweb_gateway_refused_origin_total") == 21

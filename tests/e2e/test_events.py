@@ -23,7 +23,7 @@ async def told() -> AsyncIterator[tuple[Backend, Cluster]]:
     """A backend that is told everything, and three nodes."""
     backend = Backend()
     await backend.start()
-    hook = f'[[hooks]]\nname = "news"\nurl = "http://127.0.0.1:{backend.port}/news"\n'
+    hook = f'[[hooks]]\nname = "news"\nurl = "http://127.0.0.1:{backend.port}/news"\ntimeout = "4s"\n'
     settings = [word for setting in SETTINGS for word in ("--set", setting)]
     try:
         async with cluster(3, args=settings, more=hook) as c:
@@ -53,17 +53,17 @@ async def test_all_ends_are_told_once_though_the_node_of_the_connection_dies() -
         await alice.subscribe("chat:room")
         await alice.publish("chat:room", {"text": "Hello"})
         here, room = ["online", "connected"], ["occupied", "published"]
-        await eventually(lambda: news(backend, "alice")[:2] == here, 10, "alice is online")
-        await eventually(lambda: news(backend, "chat:room") == room, 10, "the room is occupied")
+        await eventually(lambda: news(backend, "alice")[:2] == here, what="alice is online")
+        await eventually(lambda: news(backend, "chat:room") == room, what="the room is occupied")
         published = events(backend, "chat:room")[1]
         client = events(backend, "alice")[1]["client"]
         assert (published["data"], published["offset"]) == ({"text": "Hello"}, 1)
         assert (published["user"], published["client"]) == ("alice", client)
         c[0].kill()
         here, room = [*here, "disconnected", "offline"], [*room, "vacated"]
-        await eventually(lambda: news(backend, "alice") == here, 20, "alice is offline")
+        await eventually(lambda: news(backend, "alice") == here, what="alice is offline")
         assert events(backend, "alice")[2]["client"] == client
-        await eventually(lambda: news(backend, "chat:room") == room, 20, "the room is empty")
+        await eventually(lambda: news(backend, "chat:room") == room, what="the room is empty")
         await alice.close()
 
 
@@ -71,8 +71,8 @@ async def test_a_backend_that_was_away_hears_what_it_missed() -> None:
     async with told() as (backend, c):
         backend.answers["news"] = lambda _: web.Response(status=503)
         async with await connect("python", c[1], token=token("bob")):
-            await eventually(lambda: news(backend, "bob")[:1] == ["online"], 10, "a first try")
+            await eventually(lambda: news(backend, "bob")[:1] == ["online"], what="a first try")
             c.named(await c[0].owner("bob")).kill()
             backend.asked.clear()
             backend.answers["news"] = lambda _: web.Response(status=204)
-            await eventually(lambda: news(backend, "bob")[:1] == ["online"], 30, "told again by the next owner")
+            await eventually(lambda: news(backend, "bob")[:1] == ["online"], what="told again by the next owner")

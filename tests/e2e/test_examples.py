@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import os
 import pathlib
-import shutil
 from collections.abc import AsyncIterator
 
 import aiohttp
@@ -24,8 +23,6 @@ BACKENDS = {
 async def chat(language: str, folder: pathlib.Path) -> AsyncIterator[tuple[str, str]]:
     """The addresses of the backend and of its node, which are set up as the page says."""
     port, words = free_port(), BACKENDS[language]
-    if shutil.which(words[0]) is None:
-        pytest.skip(f"needs {words[0]}")
     config = (EXAMPLES / "chat.toml").read_text()
     assert config.count("127.0.0.1:3000") == 3
     config = config.replace("127.0.0.1:3000", f"127.0.0.1:{port}").replace('"secret"', f'"{folder}/secret"')

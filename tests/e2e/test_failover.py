@@ -4,9 +4,10 @@ place."""
 import contextlib
 
 import pytest
-from harness import Cable, api, cluster, connect, token
+from harness import Cable, api, assert_timing, cluster, connect, token
 from harness.failover import Plan, failover
 from harness.feed import Feed, resumed
+
 
 @contextlib.asynccontextmanager
 async def client_of(sdk, cable, user, kind):
@@ -68,14 +69,18 @@ async def test_clients_of_a_killed_node_resume_on_another(sdk, victim):
             await feed.reached_exactly(alice)
 
 
+@pytest.mark.has_timing
 async def test_nothing_acknowledged_is_lost_when_nodes_are_killed():
     report = await failover(Plan.from_environment(kills=6, publications=20_000))
-    assert report.problems() == []
+    assert report.violations() == []
+    assert_timing(not report.slow_failovers(), report.slow_failovers())
 
 
+@pytest.mark.has_timing
 async def test_nothing_acknowledged_is_lost_when_nodes_are_killed_and_paused():
     report = await failover(Plan.from_environment(kills=3, pauses=3, pause_max=8, publications=10_000))
-    assert report.problems() == []
+    assert report.violations() == []
+    assert_timing(not report.slow_failovers(), report.slow_failovers())
 
 
 async def test_with_one_copy_the_recorder_finds_what_is_lost():

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 import websockets
-from harness import Raw, call, cluster, eventually, token
+from harness import DEADLINE_S, Raw, call, cluster, eventually, token
 from harness.backend import Backend
 from harness.cluster import Cluster
-from harness.gatewayworker import HANDSHAKE, PATIENCE_S, SECRET, gateways
+from harness.gatewayworker import HANDSHAKE, SECRET, gateways
 from harness.node import free_port
 from harness.php import Json, Socket, ask, browser, heard, php, told_of, worker
 
@@ -232,7 +232,7 @@ async def test_a_dead_node_leaves_the_list_and_its_clients_are_closed_once() -> 
             assert (await app.next())[0] in ("onConnect", "onWebSocketConnect")
         gone, _ = await ask(bob, ["id"], ["session", {"n": 1}])
         kept = re.compile(r"gatewayworker\.kept.* sessions=[1-9]")
-        await eventually(lambda: any(kept.search(node.log) for node in c), PATIENCE_S)
+        await eventually(lambda: any(kept.search(node.log) for node in c))
         c[1].kill()
         assert await app.events("onClose") == [["onClose", gone, "", {"n": 1}]]
         assert await ask(ann, ["isOnline", gone], ["getAllClientIdCount"]) == [0, 1]
@@ -242,7 +242,7 @@ async def test_a_dead_node_leaves_the_list_and_its_clients_are_closed_once() -> 
 
 async def test_a_client_that_comes_before_the_first_worker_waits_for_it() -> None:
     async with gateways(1) as c:
-        early = asyncio.create_task(asyncio.wait_for(browser(c[0]), PATIENCE_S))
+        early = asyncio.create_task(asyncio.wait_for(browser(c[0]), DEADLINE_S))
         # The node accepts in order, so it has seen the client when it answers here.
         async with php("client.php", c[0]) as client:
             assert await client.call("getAllClientIdCount") == 0
@@ -255,7 +255,7 @@ async def test_a_client_that_no_worker_can_serve_is_closed() -> None:
         with pytest.raises(websockets.InvalidMessage):
             await browser(c[0])
         refused = re.compile(r"client\.refused.*no worker of GatewayWorker")
-        await eventually(lambda: refused.search(c[0].log), PATIENCE_S)
+        await eventually(lambda: refused.search(c[0].log))
 
 
 async def test_a_node_that_leaves_closes_its_clients() -> None:
@@ -282,7 +282,7 @@ async def test_clients_that_may_not_connect_hear_nothing() -> None:
 
     backend.answers["connect"] = decide
     await backend.start()
-    file = f"""{backend.hooks(connect={"timeout": "10s"})}
+    file = f"""{backend.hooks()}
 [client]
 allowed_origins = ["https://chat.example.org"]"""
     try:
@@ -300,7 +300,7 @@ allowed_origins = ["https://chat.example.org"]"""
                 assert asked["data"]["server"] == told["server"]
                 reader, writer = await asyncio.open_connection("127.0.0.1", c[0].php_clients)
                 writer.write(HANDSHAKE.replace("/ ", "/?token=wrong ", 1).encode())
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(DEADLINE_S):
                     await waits.wait()
                     assert await client.call("getAllClientIdCount") == 2
                     await client.call("sendToAll", "for friends")
@@ -328,7 +328,7 @@ async def test_gateways_in_php_are_known_at_all_nodes() -> None:
         async def told(*gateways: str) -> None:
             """Waits until the worker is told of these, beside the nodes that run."""
             wanted = sorted([*gateways, *(node.php_address for node in c.running)])
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(DEADLINE_S):
                 while sorted(json.loads(await worker.readline())["addresses"]) != wanted:
                     pass
 
@@ -350,13 +350,13 @@ async def test_a_wrong_secret_opens_nothing() -> None:
             assert await stranger.next() == ["refused"]
         async with php("client.php", c[0], secret="wrong") as stranger:
             assert "error" in await stranger.call("getAllClientIdCount")
-        await eventually(lambda: "wrong secret key" in c[0].log, PATIENCE_S)
+        await eventually(lambda: "wrong secret key" in c[0].log)
         assert SECRET not in c[0].log
 
 
 async def pushed(raw: Raw, kind: str) -> tuple[str, Json]:
     """The next push of a kind to a client with an SDK: its channel and content."""
-    while kind not in (push := (await raw.receive(PATIENCE_S)).get("push", {})):
+    while kind not in (push := (await raw.receive()).get("push", {})):
         pass
     return push["channel"], push[kind]
 
@@ -389,7 +389,7 @@ async def test_old_and_new_clients_share_a_room(one_address: bool) -> None:
             assert sorted(it["user"] for it in presence.values()) == ["ann", "bob", "eve"]
             return True
 
-        await eventually(present, PATIENCE_S, "all are seen in the room")
+        await eventually(present, what="all are seen in the room")
         # If a message came twice, it would be in the place of a later one.
         for number in range(20):
             await client.call("sendToGroup", "lobby", f"old {number}")
@@ -445,7 +445,7 @@ async def test_a_uid_is_a_user_for_both() -> None:
             assert len(connections) == 2, connections
             return {it["app_name"]: it for it in connections.values()}
 
-        described = (await eventually(connected, PATIENCE_S, "both are connections of the user"))["gatewayworker"]
+        described = (await eventually(connected, what="both are connections of the user"))["gatewayworker"]
         assert described["client"].replace("-", "").endswith(who)
         assert described["node"] == c[0].name and list(described["state"]["channels"]) == ["#ann"]
         await call(c[1], "publish", channel="#ann", data=7)

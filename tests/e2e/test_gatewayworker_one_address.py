@@ -5,7 +5,7 @@ import re
 
 import websockets
 from harness import eventually
-from harness.gatewayworker import PATIENCE_S, gateways
+from harness.gatewayworker import gateways
 from harness.php import ask, browser, heard, php, worker
 
 # A node knows the session of another one's client.
@@ -24,7 +24,7 @@ async def test_workers_elsewhere_take_over_when_a_node_dies_and_is_back() -> Non
             await near.events("onConnect", "onWebSocketConnect")
             [gone, _] = await ask(bob, ["id"], ["session", {"n": 1}])
             [there, _] = await ask(ann, ["id"], ["joinGroup", gone, "g"])
-            await eventually(lambda: any(KEPT.search(node.log) for node in c), PATIENCE_S)
+            await eventually(lambda: any(KEPT.search(node.log) for node in c))
             c[0].kill()
             # The other worker hears of the client, though it never had any event of it.
             assert await far.events("onClose") == [["onClose", gone, "", {"n": 1}]]
@@ -40,7 +40,7 @@ async def test_workers_elsewhere_take_over_when_a_node_dies_and_is_back() -> Non
                 return await client.call("getAllClientIdCount") == 1
 
             # Until then, nobody can serve clients of this node.
-            await eventually(others_are_known, PATIENCE_S)
+            await eventually(others_are_known)
             eve = await browser(c[0])
             [[_, back, *_], _] = await far.events("onConnect", "onWebSocketConnect")
             for who, uid in ((there, "ann"), (back, "eve")):
@@ -56,11 +56,11 @@ async def test_nodes_at_one_address_have_shortcuts_to_each_other() -> None:
         async def all_have_two() -> bool:
             return [await node.counter("orbweb_shortcut_up") for node in c] == [2, 2, 2]
 
-        await eventually(all_have_two, PATIENCE_S)
+        await eventually(all_have_two)
         await app.events("onConnect", "onWebSocketConnect")
         c[0].kill()
         (there,) = await ask(ann, ["id"])
         assert await ask(ann, ["isOnline", there]) == [1]
         c[0].launch()
         await c[0].ready()
-        await eventually(all_have_two, PATIENCE_S)
+        await eventually(all_have_two)

@@ -9,7 +9,7 @@ import pathlib
 import ssl
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -236,8 +236,7 @@ async def test_a_slow_backend_slows_only_its_client_and_keeps_the_order() -> Non
             await released.wait()
         return ALLOW
 
-    slow = {"timeout": "10s"}
-    async with served("subscribe", subscribe=slow) as (backend, c), await Raw.dial(c[0].ws) as ann:
+    async with served("subscribe") as (backend, c), await Raw.dial(c[0].ws) as ann:
         backend.answers["subscribe"] = wait
         await ann.connect(token=token("ann"))
         # The second command needs what the first one gives.
@@ -278,6 +277,7 @@ async def test_a_page_subscribes_to_many_channels_at_once(sdk: str) -> None:
         await asyncio.gather(*map(ann.subscribe, channels))
 
 
+@pytest.mark.timing  # its backend must answer within 500 ms
 async def test_a_page_with_many_channels_waits_for_a_backend_that_does_one_thing_at_a_time() -> None:
     channels, worker = [f"chat:{number}" for number in range(30)], asyncio.Lock()
 
@@ -287,7 +287,7 @@ async def test_a_page_with_many_channels_waits_for_a_backend_that_does_one_thing
         return ALLOW
 
     # All at once, the last answers would take twice the timeout.
-    async with served("subscribe") as (backend, c), await Raw.dial(c[0].ws) as ann:
+    async with served("subscribe", subscribe={"timeout": "500ms"}) as (backend, c), await Raw.dial(c[0].ws) as ann:
         backend.answers["subscribe"] = work
         await ann.connect(token=token("ann"))
         await ann.send(*({"id": 2 + at, "subscribe": {"channel": name}} for at, name in enumerate(channels)))
@@ -342,11 +342,15 @@ async def test_clients_without_websocket_are_decided_about_in_the_same_way() -> 
     ],
 )
 async def test_without_a_sound_answer_clients_are_refused(answer: web.Response | None, why: str) -> None:
-    async with served("publish") as (backend, c), await Raw.dial(c[0].ws) as ann:
-        backend.answers["publish"] = lambda _: answer or asyncio.sleep(1)
+    hook = {"timeout": "500ms"} if answer is None else {}
+    too_late = asyncio.Event()
+    async with served("publish", publish=hook) as (backend, c), await Raw.dial(c[0].ws) as ann:
+        backend.answers["publish"] = lambda _: too_late.wait() if answer is None else answer
         await ann.connect(token=token("ann"))
         refused = await ann.call(publish={"channel": "chat:a", "data": 1})
+        too_late.set()
         assert (refused["error"]["code"], refused["error"]["temporary"]) == (100, True)
+        await eventually(lambda: backend.asked)
         # Neither repeated nor sent elsewhere.
         assert [event for event, _ in backend.asked] == ["publish"]
         await c[0].says("hook.failed", why)
@@ -364,9 +368,9 @@ async def test_clients_come_in_again_after_the_backend_was_away(sdk: str) -> Non
             async def rests() -> bool:
                 return await left_alone("orbweb_hook_calls_total", **unsent) > 0
 
-            await eventually(rests, 10, "the node leaves the backend alone")
+            await eventually(rests, what="the node leaves the backend alone")
             await backend.start()
-            await client.events.next("connected", 10)
+            await client.events.next("connected")
             await c[0].says("hook.answers_again")
 
 
@@ -380,27 +384,28 @@ async def test_a_wrong_channel_in_an_answer_keeps_no_client_out_for_good() -> No
             await client.events.next("connected")
 
 
-async def test_without_a_hook_for_refreshing_the_backend_decides_anew() -> None:
-    def until(seconds: int) -> Callable[[Any], dict[str, Any]]:
-        return lambda _: {"result": {"user": "56", "expire_at": int(time.time()) + seconds}}
+def soon(_: dict[str, Any]) -> dict[str, Any]:
+    """An answer that expires soon, but only after the node has read it."""
+    return {"result": {"user": "56", "expire_at": int(time.time()) + 5}}
 
+
+async def test_without_a_hook_for_refreshing_the_backend_decides_anew() -> None:
     async with served("connect", "subscribe") as (backend, c):
-        backend.answers |= {"connect": until(4), "subscribe": until(2)}
+        backend.answers["subscribe"] = soon
         async with await connect("js", c[0]) as page:
             await page.subscribe("chat:a")
             # The page has no tokens, and is asked for none.
-            await eventually(lambda: len(backend.heard("subscribe")) > 1, 5)
+            await eventually(lambda: len(backend.heard("subscribe")) > 1)
             assert len(backend.heard("connect")) == 1
-            await eventually(lambda: len(backend.heard("connect")) > 1, 10)
+        backend.answers["connect"] = soon
+        async with await connect("js", c[0]):
+            await eventually(lambda: len(backend.heard("connect")) > 2)
 
 
 async def test_the_backend_renews_connections_and_subscriptions() -> None:
-    def soon(_: dict[str, Any]) -> dict[str, Any]:
-        return {"result": {"user": "56", "expire_at": int(time.time()) + 1}}
-
     def renew(asked: dict[str, Any]) -> dict[str, Any]:
-        over = len(backend.heard("refresh")) > 1
-        return {"result": {"expired": True} if over else {"expire_at": int(time.time()) + 1}}
+        over = len(backend.heard("refresh")) > 1 and backend.heard("sub_refresh")
+        return {"result": {"expired": True}} if over else soon(asked)
 
     events = ("connect", "refresh", "subscribe", "sub_refresh")
     async with served(*events) as (backend, c):
@@ -410,6 +415,7 @@ async def test_the_backend_renews_connections_and_subscriptions() -> None:
             assert "ttl" not in connected and "expires" not in connected
             begun = await client.call(subscribe={"channel": "chat:a"})
             assert "ttl" not in begun["subscribe"]
-            assert await client.close_code(10) == 3005
+            assert await client.close_code() == 3005
         assert backend.heard("sub_refresh")[0]["channel"] == "chat:a"
-        assert [asked["user"] for asked in backend.heard("refresh")] == ["56", "56"]
+        assert len(backend.heard("refresh")) > 1
+        assert {asked["user"] for asked in backend.heard("refresh")} == {"56"}

@@ -145,7 +145,7 @@ async def test_a_process_that_dies_on_a_host_is_noticed_at_once():
         key = await c.key(c[2])
         began = time.monotonic()
         c[2].kill()
-        await c.gone(c[2], key, poll=0.005)
+        await c.gone(c[2], key, within=1.5, poll=0.005)
         assert time.monotonic() - began < 0.3
 
 
@@ -160,7 +160,7 @@ async def test_where_tcp_between_peers_is_dropped_gossip_notices_deaths(blocked)
             assert [await node.counter("orbweb_lifeline_up") for node in c] == [0, 0, 0]
         key = await c.key(c[2])
         c[2].kill()
-        assert await c.gone(c[2], key) > SILENCE_S
+        assert await c.gone(c[2], key, within=1.5) > SILENCE_S
         await c.settled()
 
 

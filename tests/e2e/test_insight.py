@@ -3,7 +3,7 @@
 import asyncio
 import subprocess
 
-from harness import API_KEY, Node, cluster, eventually
+from harness import API_KEY, DEADLINE_S, Node, cluster, eventually
 from harness.node import BINARY, clean_environment, orbweb
 
 
@@ -25,7 +25,7 @@ async def test_the_doctor_finds_nothing_in_a_sound_cluster_and_names_a_node_that
             assert said.returncode == 0, said.stdout
             return said.stdout
 
-        told = await eventually(all_is_well, 15)
+        told = await eventually(all_is_well)
         assert "ok     links: every node reaches every other" in told, told
         assert told.endswith("no faults found\n"), told
         # A token that this node takes would be refused by the others.
@@ -38,7 +38,7 @@ async def test_the_doctor_finds_nothing_in_a_sound_cluster_and_names_a_node_that
             assert said.returncode == 1, said.stdout
             return said.stdout if "`token` differs between nodes: " in said.stdout else None
 
-        told = await eventually(differs, 10)
+        told = await eventually(differs)
         assert "1 fault found" in told, told
         c[1].pause()
         try:
@@ -60,7 +60,7 @@ async def test_tail_shows_what_any_node_publishes_and_ends_with_its_node():
             env=clean_environment(),
         )
         try:
-            async with asyncio.timeout(15):
+            async with asyncio.timeout(DEADLINE_S):
                 assert await reader.stdout.readline() == b'"early"\n'
                 # Keys keep their order, and numbers their digits.
                 sent = '{"text":"<b>hi</b>","at":1.50}'

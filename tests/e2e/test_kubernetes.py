@@ -17,6 +17,7 @@ from harness.hosts import hosts
 from harness.node import Node
 from harness.pods import MANIFESTS, kubernetes, only
 from harness.programs import program
+from harness.skips import NO_HELM
 
 CHART = MANIFESTS.with_name("chart")
 # The oldest and the newest that are checked.
@@ -58,7 +59,7 @@ HEAD = """\
 # What others call it, a slip, a name in the wrong case, and a word where a number belongs.
 WRONG = ("replicaCount=5", "enabled=false", "storage.enable=true", "adminport=9000", "replicas=two")
 HELM = program("helm")
-needs_helm = pytest.mark.skipif(HELM is None, reason="there is no helm for this processor")
+needs_helm = pytest.mark.skipif(HELM is None, reason=NO_HELM)
 
 
 def helm(*words: str, values: dict[str, Any] | None = None) -> str:

@@ -10,7 +10,8 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any, Self
 
 import aiohttp
-from harness import API_KEY, cluster, connect, eventually, token
+import pytest
+from harness import API_KEY, cluster, connect, eventually, time_limit, token
 from harness.node import Node, orbweb
 
 KEY = {"ORBWEB_API_KEY": API_KEY}
@@ -60,7 +61,7 @@ class Balancer:
 
     async def reaches(self, more: int) -> None:
         wanted = self.done + more
-        await eventually(lambda: self.done >= wanted, 30, f"{more} more calls")
+        await eventually(lambda: self.done >= wanted, what=f"{more} more calls")
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
@@ -74,6 +75,7 @@ class Balancer:
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
+@pytest.mark.timing  # the balancer must notice within the notice
 async def test_no_call_fails_when_a_node_behind_a_balancer_restarts():
     async with cluster(2, peers=True, args=NOTICE) as c, Balancer(c).running() as balancer:
         await balancer.reaches(100)
@@ -86,22 +88,27 @@ async def test_no_call_fails_when_a_node_behind_a_balancer_restarts():
 
 
 async def test_during_the_notice_a_node_serves_and_keeps_its_slots():
-    async with cluster(2, args=NOTICE) as c, await connect("python", c[1], token=token("alice")) as alice:
+    endless = ("--set", "drain_notice=10m", "--set", "drain_timeout=20m")
+    async with cluster(2, args=endless) as c, await connect("python", c[1], token=token("alice")) as alice:
         key = await c.key(c[1])
         await alice.subscribe(key)
-        began = time.monotonic()
         c[1].terminate()
 
         async def noticed() -> bool:
             return await c[1].get_status_code("/readyz") == 503
 
-        await eventually(noticed, NOTICE_S, "it says that it leaves", 0.01)
+        await eventually(noticed, what="it says that it leaves")
         async with await connect("python", c[1], token=token("bob")) as bob:
             await bob.subscribe(key)
             await alice.publish(key, "still here")
             await bob.events.next("publication", data="still here")
             assert await c[0].owner(key) == "n2"
-            assert time.monotonic() - began < NOTICE_S, "too slow to tell"
+
+
+async def test_a_node_leaves_when_the_notice_is_over():
+    async with cluster(2, args=NOTICE) as c:
+        began = time.monotonic()
+        c[1].terminate()
         assert await c[1].exit_code() == 0
         assert time.monotonic() - began >= NOTICE_S
 
@@ -109,16 +116,18 @@ async def test_during_the_notice_a_node_serves_and_keeps_its_slots():
 async def drain(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Runs `orbweb drain`."""
     words = ("drain", "--node", node.http, *arguments)
-    return await asyncio.to_thread(orbweb, *words, env=KEY, check=False, within=30)
+    return await asyncio.to_thread(orbweb, *words, env=KEY, check=False)
 
 
+@pytest.mark.has_timing
 async def test_a_node_is_drained_by_a_command_from_elsewhere():
     async with cluster(2, args=("--set", "drain_notice=0s")) as c:
         wrong = await drain(c[1], "--api-key", "0123456789abcdef0")
         assert wrong.returncode == 1 and "the API key is wrong" in wrong.stderr, wrong
         done = await drain(c[1])
         assert (done.returncode, done.stdout) == (0, f"{c[1].http} has left\n"), done
-        assert await c[1].exit_code(1) == 0
+        with time_limit(1):
+            assert await c[1].exit_code() == 0
         again = await drain(c[1])
         assert again.returncode == 1 and "does not answer" in again.stderr, again
         # Its ports are free, and what it owned is in good hands.
@@ -126,14 +135,15 @@ async def test_a_node_is_drained_by_a_command_from_elsewhere():
         await c.settled()
         c[0].pause()
         try:
-            late = await drain(c[1], "--timeout", "300ms")
-            assert late.returncode == 4 and "hasn't left after 300ms" in late.stdout, late
+            late = await drain(c[1], "--timeout", "2s")
+            assert late.returncode == 4 and "hasn't left after 2s" in late.stdout, late
         finally:
             c[0].resume()
         assert await c[1].exit_code() == 0
         last = await drain(c[0])
         assert last.returncode == 3 and "no other node took over 16384" in last.stdout, last
-        assert await c[0].exit_code(1) == 0
+        with time_limit(1):
+            assert await c[0].exit_code() == 0
 
 
 async def test_a_script_waits_until_a_node_is_ready():
@@ -146,6 +156,7 @@ async def test_a_script_waits_until_a_node_is_ready():
         assert "is ready" in (await waiting).stdout
 
 
+@pytest.mark.timing  # two signals must arrive within two seconds
 async def test_a_signal_that_comes_twice_at_once_counts_once():
     async with cluster(2, more='drain_timeout = "60s"\n') as c:
         # A paused peer can't take the slots over, and is missed only after half a second.
@@ -169,5 +180,5 @@ async def test_a_hangup_never_ends_a_node():
     async with cluster(1) as c:
         for _ in range(3):
             c[0].process.send_signal(signal.SIGHUP)
-        await eventually(lambda: re.search(r" config\.\w+", c[0].log), 5, "the signal is heard")
+        await eventually(lambda: re.search(r" config\.\w+", c[0].log), what="the signal is heard")
         assert await c[0].get_status_code("/readyz") == 200

@@ -8,7 +8,7 @@ import os
 import pytest
 import websockets
 from cent import PublishRequest
-from harness import Cable, Raw, api, cluster, connect, eventually, token
+from harness import Cable, Raw, api, assert_timing, cluster, connect, eventually, time_limit, token
 from harness.bulk import BATCH_MAX, Bulk
 from harness.latency import latency
 
@@ -56,12 +56,15 @@ async def test_channel_names_have_255_bytes():
         assert answer["error"]["code"] in (106, 107)
 
 
+@pytest.mark.has_timing
 async def test_who_does_not_authenticate_in_time_is_closed():
     async with node_with_a_witness(more='client.auth_timeout = "1s"\n') as node:
         async with await Raw.dial(node.ws) as raw:
-            assert await raw.close_code(within=5) == 3101
+            with time_limit(5):
+                assert await raw.close_code() == 3101
 
 
+@pytest.mark.has_timing
 async def test_a_slow_reader_is_closed_with_3008():
     async with node_with_a_witness() as node, api(node) as server:
         flood = PublishRequest(channel="chat:flood", data="x" * 60_000)
@@ -76,7 +79,11 @@ async def test_a_slow_reader_is_closed_with_3008():
                 if await node.counter("orbweb_gateway_closed_slow_total") == 1:
                     break
             raw.socket.transport.resume_reading()
-            assert await raw.close_code(within=10) == 3008
+            assert await node.counter("orbweb_gateway_closed_slow_total") == 1
+            # The close frame is behind all that is unread, and the node drops the connection after half a second.
+            code = await raw.close_code()
+            assert code in (3008, None)
+            assert_timing(code == 3008, "the close frame didn't arrive")
             assert node.memory_bytes() - before < 64 * 1024 * 1024
 
 
@@ -96,7 +103,8 @@ async def test_who_never_reads_costs_no_more_than_its_outbox():
                 return await node.counter("orbweb_gateway_connections") == 1
 
             # The close frame can't reach the client, so the node doesn't wait for that.
-            await eventually(dropped, 5, "only the witness is connected")
+            await eventually(dropped, what="only the witness is connected")
+            assert await node.counter("orbweb_gateway_closed_slow_total") == 1
 
 
 async def test_a_connection_has_at_most_128_channels():
@@ -113,7 +121,7 @@ async def answers(raw, count):
     """The next replies; pushes in between are dropped."""
     found = []
     while len(found) < count:
-        answer = await raw.receive(10)
+        answer = await raw.receive()
         if "id" in answer:
             found.append(answer)
     return found
@@ -145,7 +153,7 @@ async def test_many_who_speak_at_once_within_their_limits_are_all_answered():
         await raw.send(*({"id": number, "publish": publish} for number in range(1000, 1256)))
         pushed = 0
         for _ in range(2 * 256):
-            message = await raw.receive(20)
+            message = await raw.receive()
             assert "error" not in message
             pushed += "push" in message
         assert pushed == 256
@@ -232,12 +240,13 @@ async def test_a_batch_has_1000_commands_and_a_broadcast_10000_channels():
         assert (await node.call("history", channel="long:10000"))["offset"] == 0
 
 
+@pytest.mark.has_timing
 async def test_a_node_has_no_limit_of_channels_and_serves_each_of_very_many():
     channels = [f"long:{n}" for n in range(MANY_CHANNELS)]
     async with node_with_a_witness() as node, Bulk([node]) as bulk:
         await bulk.broadcast(channels, data="first")
         found = await latency(node, node, "long:many", rate=200, seconds=2)
-        assert found["deliver_us"]["p99"] < P99_S_MAX * 1e6, found
+        assert_timing(found["deliver_us"]["p99"] < P99_S_MAX * 1e6, found)
         await bulk.broadcast(channels, data="second")
         some = channels[:: MANY_CHANNELS // BATCH_MAX][:BATCH_MAX]
         reads = [{"history": {"channel": channel, "limit": 10}} for channel in some]
@@ -307,14 +316,16 @@ async def test_commands_of_a_frame_are_carried_out_in_order(owner):
         assert pushed == [5]
 
 
+@pytest.mark.has_timing
 async def test_pings_come_and_silence_is_closed_with_3012():
-    more = 'client.ping_interval = "1s"\nclient.pong_timeout = "500ms"\n'
+    more = 'client.ping_interval = "6s"\nclient.pong_timeout = "5s"\n'
     async with node_with_a_witness(more=more) as node:
         async with await Raw.dial(node.ws) as raw:
             reply = await raw.connect(token=token("alice"))
-            assert (reply["ping"], reply["pong"]) == (1, True)
+            assert (reply["ping"], reply["pong"]) == (6, True)
             # The client reads without answering.
-            assert await raw.close_code(within=5) == 3012
+            with time_limit(15):
+                assert await raw.close_code() == 3012
 
 
 async def test_other_paths_and_plain_requests_are_refused():

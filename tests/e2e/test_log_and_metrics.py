@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import aiohttp
 import pytest
-from harness import cluster, connect, eventually, token
+from harness import DEADLINE_S, cluster, connect, eventually, token
 from harness.node import BINARY, clean_environment, free_port
 from harness.programs import program
 
@@ -31,7 +31,7 @@ async def test_each_line_of_a_log_in_json_is_an_object_with_an_event():
     )
     lines = []
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while line := await process.stderr.readline():
                 lines.append(json.loads(line))
                 if lines[-1]["message"] == "node.listening":
@@ -94,7 +94,7 @@ async def test_a_node_serves_without_its_log_if(why: str) -> None:
                     assert found
                     return int(found[1])
 
-                await eventually(lambda: get("/readyz"), 15)
+                await eventually(lambda: get("/readyz"))
                 if reader is None:
                     await eventually(lost)
                 else:
@@ -104,7 +104,7 @@ async def test_a_node_serves_without_its_log_if(why: str) -> None:
                 text = await asyncio.to_thread(read_until, reader, b"node.listening")
                 assert all(json.loads(line) for line in text.split(b"\n")[:-1] if line)
             process.send_signal(signal.SIGTERM)
-            assert await asyncio.wait_for(process.wait(), 10) == 0
+            assert await asyncio.wait_for(process.wait(), DEADLINE_S) == 0
         finally:
             if process.returncode is None:
                 process.kill()
@@ -132,6 +132,7 @@ async def test_metrics_come_in_the_older_format_of_prometheus_for_those_who_ask(
 
 async def test_a_part_of_the_program_can_be_logged_by_its_name():
     async with cluster(2, more='[log]\nlevel = "error,orbweb::peers=info,orbweb::node::shortage=info"\n') as c:
+        await c[0].says("link.up", "node.serves")
         events = set(re.findall(r" (orbweb::\S+): (\w+\.\w+)", c[0].log))
     assert ("orbweb::peers::lanes", "link.up") in events, c[0].log
     assert ("orbweb::node::shortage", "node.serves") in events, c[0].log

@@ -170,6 +170,8 @@ async def measure(*words):
     return out.decode(), errors.decode()
 
 
+# They count what happens within a second, and their clients run at the lowest priority.
+@pytest.mark.timing
 @pytest.mark.parametrize("words", RUNS)
 async def test_a_measurement_prints_its_figures(words, tmp_path):
     file = tmp_path / "figures.json"

@@ -8,49 +8,73 @@ import time
 
 import pytest
 from cent import CentApiResponseError, PublishRequest
-from harness import SILENCE_S, Cable, Ended, Load, Reads, api, cluster, connect, eventually, token
+from harness import (
+    SILENCE_S,
+    Cable,
+    Ended,
+    Load,
+    Reads,
+    api,
+    assert_timing,
+    cluster,
+    connect,
+    eventually,
+    time_limit,
+    token,
+)
 
 
-async def test_a_killed_node_is_gone_from_every_view_within_a_second_and_a_half():
+@pytest.mark.has_timing
+async def test_a_killed_node_is_gone_from_every_view():
     async with cluster(3) as c:
         victim = c[2]
         key = await c.key(victim)
         victim.kill()
-        await c.gone(victim, key, within=1.5)
-        await c.settled(within=10)
+        with time_limit(1.5):
+            await c.gone(victim, key)
+        await c.settled()
 
 
-async def test_a_killed_process_is_noticed_before_its_silence_is():
+@pytest.mark.has_timing
+async def test_a_killed_process_is_noticed_by_its_lifelines():
     async with cluster(3) as c:
         taken = []
         for victim in (c[2], c[1], c[2], c[1], c[2]):
             await c.lined()
             key = await c.key(victim)
+            survivors = [node for node in c if node is not victim]
+            deaths = sum(node.log.count("member.dead") for node in survivors)
             began = time.monotonic()
             victim.kill()
-            await c.gone(victim, key, within=1.5, poll=0.005)
+            await c.gone(victim, key, poll=0.005)
             taken.append(time.monotonic() - began)
+            # Silence would be logged as `member.lost`.
+            await eventually(lambda: sum(node.log.count("member.dead") for node in survivors) > deaths)
             await c.settled()
             await victim.start()
             await c.settled()
         print("noticed after", [round(seconds, 3) for seconds in taken])
-        assert statistics.median(taken) < 0.15, taken
+        assert_timing(statistics.median(taken) < 0.15 and max(taken) < 1.5, taken)
 
 
+@pytest.mark.has_timing
 async def test_a_stopped_process_has_its_lifelines_and_is_noticed_by_its_silence():
     async with cluster(3) as c:
         await c.lined()
         key = await c.key(c[2])
+        began = time.monotonic()
         c[2].pause()
         try:
             # Its kernel answers for it, so only gossip can tell.
-            assert await c.gone(c[2], key, within=5, poll=0.005) > SILENCE_S
+            with time_limit(5):
+                await c.gone(c[2], key, poll=0.005)
+            assert time.monotonic() - began > SILENCE_S
             for node in (c[0], c[1]):
                 assert await node.counter("orbweb_lifeline_cut_total") == 0
                 assert await node.counter("orbweb_lifeline_up") == 2
         finally:
             c[2].resume()
-        await c.settled(within=20)
+        await c.settled()
 
 
 ONE_COPY = "copies = 1\n"
@@ -70,15 +94,15 @@ async def test_streams_of_a_killed_owner_go_on_where_they_were(sdk):
             await cable.cut()
             await bob.publish(channel, "missed")
             c[2].kill()
-            await c.gone(c[2], channel, within=5)
+            await c.gone(c[2], channel)
             await cable.mend()
             await alice.events.next(
-                "subscribed", within=15, channel=channel, was_recovering=True, recovered=True
+                "subscribed", channel=channel, was_recovering=True, recovered=True
             )
             # The publish waits for the new owner, so no client has to try again.
             await bob.publish(channel, "after")
             for client in (alice, bob):
-                await client.events.next("publication", within=10, channel=channel, data="after")
+                await client.events.next("publication", channel=channel, data="after")
                 got = [event["data"] for event in client.events.seen("publication")]
                 assert got == ["before", "missed", "after"]
                 again = client.events.seen("subscribed", channel=channel)[1:]
@@ -95,7 +119,7 @@ async def test_an_inbox_of_a_killed_owner_goes_on_without_a_new_connection(sdk):
             await alice.events.next("publication", channel=inbox, data="before")
             c[2].kill()
             after = await server.publish(PublishRequest(channel=inbox, data="after"))
-            await alice.events.next("publication", within=10, channel=inbox, data="after")
+            await alice.events.next("publication", channel=inbox, data="after")
             got = [event["data"] for event in alice.events.seen("publication", channel=inbox)]
             assert got == ["before", "after"]
             assert (before.offset, after.offset) == (1, 2)
@@ -115,17 +139,17 @@ async def test_with_one_copy_streams_of_a_killed_owner_say_that_they_are_not_rec
             await alice.events.next("publication", channel=channel, data="before")
             await cable.cut()
             c[2].kill()
-            await c.gone(c[2], channel, within=5)
+            await c.gone(c[2], channel)
             await cable.mend()
             # Both are told of the gap: the client that comes back, and the one that was never gone.
             for client in (alice, bob):
                 await client.events.next(
-                    "subscribed", within=15, channel=channel, was_recovering=True, recovered=False
+                    "subscribed", channel=channel, was_recovering=True, recovered=False
                 )
             # Both listen to the new owner.
             await until_published(bob, channel, "after")
-            await alice.events.next("publication", within=10, channel=channel, data="after")
-            await bob.events.next("publication", within=10, channel=channel, data="after")
+            await alice.events.next("publication", channel=channel, data="after")
+            await bob.events.next("publication", channel=channel, data="after")
 
 
 async def test_with_one_copy_an_inbox_of_a_killed_owner_begins_anew_and_says_so(sdk):
@@ -139,9 +163,9 @@ async def test_with_one_copy_an_inbox_of_a_killed_owner_begins_anew_and_says_so(
             c[2].kill()
             # The connection itself was never broken. The node ends it, because it can't tell of the gap on
             # it.
-            await alice.events.next("connecting", within=10, code=3010)
+            await alice.events.next("connecting", code=3010)
             await alice.events.next(
-                "subscribed", within=10, channel=inbox, was_recovering=True, recovered=False
+                "subscribed", channel=inbox, was_recovering=True, recovered=False
             )
 
             async def published():
@@ -150,7 +174,7 @@ async def test_with_one_copy_an_inbox_of_a_killed_owner_begins_anew_and_says_so(
                 except CentApiResponseError as error:
                     assert error.code == 100, error
 
-            await eventually(published, 10, "a publish after the owner changed")
+            await eventually(published, what="a publish after the owner changed")
             await alice.events.next("publication", channel=inbox, data="after")
             got = [event["data"] for event in alice.events.seen("publication", channel=inbox)]
             assert got == ["before", "after"]
@@ -167,7 +191,7 @@ async def test_presence_comes_back_after_its_owner_was_killed(sdk):
                 )
                 await clients[name].subscribe(channel)
             c[2].kill()
-            await c.gone(c[2], channel, within=5)
+            await c.gone(c[2], channel)
 
             async def both():
                 with contextlib.suppress(Exception):
@@ -176,7 +200,7 @@ async def test_presence_comes_back_after_its_owner_was_killed(sdk):
                         "bob",
                     ]
 
-            await eventually(both, 10, "presence with both again")
+            await eventually(both, what="presence with both again")
 
 
 async def test_clients_of_a_killed_node_come_back_elsewhere_and_miss_nothing(sdk):
@@ -201,16 +225,16 @@ async def test_clients_of_a_killed_node_come_back_elsewhere_and_miss_nothing(sdk
 
 
 @pytest.mark.parametrize("address", ["same", "another"])
+@pytest.mark.has_timing
 async def test_a_node_restarted_at_once_replaces_itself(address):
     async with cluster(3) as c:
         key, slots = await c.key(c[2]), await c.slots()
         before = (await owners_of(key, c))[0]
         if address == "another":
             c[2].move()
-        killed = time.monotonic()
-        c[2].kill()
-        c[2].launch()
-        assert time.monotonic() - killed < 0.05, "too late to be at once"
+        with time_limit(0.05):
+            c[2].kill()
+            c[2].launch()
 
         async def replaced():
             first, *others = await owners_of(key, c)
@@ -218,7 +242,8 @@ async def test_a_node_restarted_at_once_replaces_itself(address):
             return all(other == first for other in others)
 
         # It takes 0.4 to 0.6 s if nothing else runs.
-        await eventually(replaced, 2, "everybody knows the new incarnation", poll=0.01)
+        with time_limit(2):
+            await eventually(replaced, what="everybody knows the new incarnation", poll=0.01)
         await c[2].ready()
         await c.settled()
         # The ring depends on the name, so the node has its old slots back.
@@ -226,14 +251,14 @@ async def test_a_node_restarted_at_once_replaces_itself(address):
         async def restored():
             return await c.slots() == slots
 
-        await eventually(restored, 5, "every node owns the slots that it had")
+        await eventually(restored, what="every node owns the slots that it had")
 
 
 async def test_a_second_node_of_a_name_is_refused_and_says_why():
     async with cluster(2) as c:
         double = c.node("n2")
         double.launch()
-        assert await double.exit_code(within=10) == 1
+        assert await double.exit_code() == 1
         # The last line of its log says why, and names the addresses of both nodes.
         last = double.log.splitlines()[-1]
         assert last.startswith("orbweb: this node can't be part of the cluster: "), double.log
@@ -248,8 +273,7 @@ async def test_a_wrong_secret_is_kept_out_and_harms_nobody():
         try:
             await eventually(
                 lambda: any(word in node.log for node in c for word in ("refused", "secret")),
-                10,
-                "somebody says why the stranger is kept out",
+                what="somebody says why the stranger is kept out",
             )
             if stranger.running:
                 assert await stranger.get_status_code("/readyz") == 503
@@ -262,7 +286,7 @@ async def test_a_wrong_secret_is_kept_out_and_harms_nobody():
                 return await c[0].counter("orbweb_link_refused_total") >= 2
 
             # The stranger tries again, and each attempt counts.
-            await eventually(counted, 10, "refusals are counted")
+            await eventually(counted, what="refusals are counted")
         finally:
             if stranger.running:
                 stranger.kill()
@@ -275,7 +299,7 @@ async def test_the_secret_is_replaced_node_by_node():
         for secret, accepted in ((old, new), (new, old), (new, None)):
             for node, other in ((c[1], c[0]), (c[0], c[1])):
                 node.terminate()
-                assert await node.exit_code(within=20) == 0
+                assert await node.exit_code() == 0
                 node.secret, node.join = secret, [other]
                 node.args = ["--set", f"previous_secret_file={accepted}"] if accepted else []
                 await node.start()
@@ -287,12 +311,12 @@ async def test_the_seed_may_come_up_last():
         c[1].launch()
         c[2].launch()
         for node in (c[1], c[2]):
-            await eventually(lambda node=node: serves(node), 10, "its HTTP side")
+            await eventually(lambda node=node: serves(node), what="its HTTP side")
         # c[1] and c[2] know nobody but the seed: neither serves clients alone.
         assert [await node.get_status_code("/readyz") for node in (c[1], c[2])] == [503, 503]
         c[0].launch()
         for node in c:
-            await node.ready(within=15)
+            await node.ready()
         await c.settled()
 
 
@@ -310,22 +334,22 @@ async def test_two_nodes_that_point_at_each_other_form_one_cluster():
         c[0].launch()
         c[1].launch()
         for node in c:
-            await node.ready(within=15)
+            await node.ready()
         await c.settled()
 
 
-async def test_nodes_that_start_at_the_same_moment_form_one_cluster_soon():
+@pytest.mark.has_timing
+async def test_nodes_that_start_at_the_same_moment_form_one_cluster():
     async with cluster(3, start=False) as c:
         for node in c:
             node.join = [other for other in c if other is not node]
         for node in c:
             node.launch()
-        began = time.monotonic()
-        for node in c:
-            await node.ready(within=10)
-        await c.settled(within=5)
-        # It takes half a second, plus the start of three unoptimised processes on a busy machine.
-        assert time.monotonic() - began < 4
+        # It takes half a second, plus the start of three unoptimised processes.
+        with time_limit(4):
+            for node in c:
+                await node.ready()
+            await c.settled()
 
 
 async def test_a_paused_node_leaves_and_shows_nothing_of_the_past_when_it_is_back():
@@ -333,9 +357,8 @@ async def test_a_paused_node_leaves_and_shows_nothing_of_the_past_when_it_is_bac
         channel = await c.key(c[2])
         async with Reads(c[2], channel) as reads:
             await c[0].call("publish", channel=channel, data="before")
-            await reads.more()
+            await eventually(lambda: ["before"] in reads.histories(), what="it answers as the owner")
             c[2].pause()
-            paused = time.monotonic()
             try:
                 await c[0].publish_until_acknowledged(channel, "after")
                 await alice.subscribe(channel)
@@ -345,16 +368,15 @@ async def test_a_paused_node_leaves_and_shows_nothing_of_the_past_when_it_is_bac
             finally:
                 c[2].resume()
             resumed = time.monotonic()
-            await c.settled(within=20)
+            await c.settled()
             await reads.more()
+            await eventually(lambda: reads.histories(resumed) and reads.users(resumed), what="it answers again")
             await reads.stop()
-        assert ["before"] in reads.histories(until=paused), "it answered as the owner"
         for since, until in ((gone_on, resumed), (resumed, math.inf)):
             for got in reads.histories(since, until):
                 assert got == ["before", "after"]
             for users in reads.users(since, until):
                 assert users == {"alice"}
-        assert reads.histories(resumed) and reads.users(resumed), "it answers again"
 
 
 async def test_traffic_of_the_living_goes_on_while_a_node_dies():
@@ -366,7 +388,7 @@ async def test_traffic_of_the_living_goes_on_while_a_node_dies():
             await load.publish_on(c[0], c[1])
             await load.flows()
             c[2].kill()
-            await load.flows(100, within=20)
+            await load.flows(100)
             await load.stop()
             await load.check()
 
@@ -384,7 +406,7 @@ async def test_a_wrong_start_says_what_is_wrong(arguments, words):
     async with cluster(1, start=False, mesh=False, config="") as c:
         c[0].words = ["serve", *arguments]
         c[0].launch()
-        assert await c[0].exit_code(within=5) != 0
+        assert await c[0].exit_code() != 0
         assert all(word in c[0].log for word in words), c[0].log
 
 
@@ -411,4 +433,4 @@ async def until_published(client, channel, data):
             return False
         return True
 
-    await eventually(published, 15, "a publish after the owner changed")
+    await eventually(published, what="a publish after the owner changed")

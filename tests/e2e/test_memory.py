@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 
-from harness import Cluster, Node, Raw, cluster, eventually, hoards, token
+from harness import RARE_PINGS, Cluster, Node, Raw, cluster, eventually, hoards, token
 from harness.backend import ALLOW, Backend
 from harness.bulk import Bulk
 from harness.full import NO_MEMORY, Filler, Gauge
@@ -51,7 +51,7 @@ async def test_a_client_that_fills_streams_takes_no_node_down() -> None:
             assert short and all(node.log.count("memory.short") == 1 for node in short)
             c[2].kill()
             await c.gone(c[2], filler.taken[0])
-            await eventually(copied(c), 15, "two nodes hold everything")
+            await eventually(copied(c), what="two nodes hold everything")
             await read_back(c.running, filler.taken)
         assert c[0].running and c[1].running
         print(f"at most {max(gauge.most.values()) >> 20} MiB")
@@ -87,7 +87,7 @@ async def test_a_repeated_key_is_answered_with_the_first_position() -> None:
             answer = await c[0].post("publish", channel=channel, data="x", idempotency_key="order-7")
             return answer.get("result")
 
-        again = await eventually(repeated, 15, "the next owner answers")
+        again = await eventually(repeated, what="the next owner answers")
         assert (again["offset"], again["epoch"]) == (first["offset"], first["epoch"])
 
 
@@ -98,7 +98,7 @@ async def test_no_kind_of_input_outgrows_the_limit() -> None:
     try:
         # All have one node: what one kind took must be free again for the next, whatever the size of its blocks.
         more = LIMITED + hoards.config(backend)
-        async with cluster(1, more=more) as c, Bulk(c.nodes) as bulk:
+        async with cluster(1, more=more, args=RARE_PINGS) as c, Bulk(c.nodes) as bulk:
             await hoards.fill(bulk)
             # The last two leave long blocks, and then ask for short ones.
             for name in [*hoards.KINDS, "bases of changes", "tag filters"]:

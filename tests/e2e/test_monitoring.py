@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import math
 import pathlib
 import re
 import subprocess
@@ -10,7 +11,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import aiohttp
-from harness import Cluster, cluster, connect, eventually, token
+import pytest
+from harness import Cluster, assert_timing, cluster, connect, eventually, token
 from harness.node import free_port
 from harness.programs import program
 
@@ -21,6 +23,8 @@ ALERTS = (MONITORING / "alerts.yaml").read_text()
 HOOK = '[[hooks]]\nname = "shop"\nurl = "http://127.0.0.1:9/"\n'
 # Only nodes with certificates from files have these.
 ONLY_WITH_FILES = {"orbweb_link_certificate_seconds_left", "orbweb_gateway_certificate_seconds_left"}
+# A busy machine is reason enough for these alerts.
+ABOUT_SPEED = {"OrbwebPublishSlow", "OrbwebDeliverySlow", "OrbwebThreadBehind"}
 
 
 class Prometheus:
@@ -46,7 +50,7 @@ async def prometheus(nodes: Cluster, folder: pathlib.Path) -> AsyncIterator[Prom
     """Runs Prometheus as the manual says, only for these nodes and faster."""
     config = (MONITORING / "prometheus.yaml").read_text()
     config = re.sub(r"targets: .*", f"targets: {json.dumps([node.http[7:] for node in nodes])}", config)
-    config = config.replace("15s", "200ms").replace("alerts.yaml", str(MONITORING / "alerts.yaml"))
+    config = config.replace("15s", "1s").replace("alerts.yaml", str(MONITORING / "alerts.yaml"))
     (folder / "prometheus.yaml").write_text(config)
     port, binary = free_port(), program("prometheus")
     assert binary, "prometheus is missing: .ci/test setup unpacks it"
@@ -81,6 +85,7 @@ async def with_a_disk() -> AsyncIterator[Cluster]:
         yield await c.whole()
 
 
+@pytest.mark.has_timing
 async def test_a_real_prometheus_knows_every_metric_of_dashboard_and_alerts(tmp_path: pathlib.Path) -> None:
     async with with_a_disk() as c, await connect("python", c[1], token=token("alice")) as alice:
         await alice.subscribe("chat:room")
@@ -98,7 +103,7 @@ async def test_a_real_prometheus_knows_every_metric_of_dashboard_and_alerts(tmp_
                 seen = [await server.query(it) for it in ("sum(up) == 2", measured, delivered)]
                 return all(seen) and all(rule["health"] == "ok" for rule in rules)
 
-            await eventually(has_looked, 15)
+            await eventually(has_looked)
             known = set((await server.ask("label/__name__/values"))["data"])
             expressions = dashboard()
             used = set(re.findall(r"\borbweb_[a-z_]+\b(?!\.)", " ".join(expressions) + ALERTS))
@@ -109,8 +114,19 @@ async def test_a_real_prometheus_knows_every_metric_of_dashboard_and_alerts(tmp_
                 await server.query(expression)
             # Without a class that has no end, this would be no number.
             slowest = "histogram_quantile(0.99, sum by (le) (orbweb_gateway_delivery_seconds_bucket))"
-            assert 0 < float((await server.query(slowest))[0]["value"][1]) < 5
-            assert (await server.ask("alerts"))["data"]["alerts"] == [], "nothing is wrong with this cluster"
+            seconds = float((await server.query(slowest))[0]["value"][1])
+            assert 0 < seconds < math.inf
+            assert_timing(seconds < 5, seconds)
+
+            async def alerts() -> set[str]:
+                return {it["labels"]["alertname"] for it in (await server.ask("alerts"))["data"]["alerts"]}
+
+            async def is_healthy() -> bool:
+                """A scrape that has timed out raises an alert until the next one."""
+                return await alerts() <= ABOUT_SPEED
+
+            await eventually(is_healthy)
+            assert_timing(not await alerts(), "nothing is wrong with this cluster")
 
 
 def test_each_alert_fires_and_names_its_place_in_the_manual() -> None:

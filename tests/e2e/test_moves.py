@@ -2,11 +2,10 @@
 its own way."""
 
 import asyncio
-import contextlib
 
 import pytest
 from cent import PublishRequest
-from harness import Cable, api, cluster, connect, token
+from harness import DEADLINE_S, Cable, api, cluster, connect, token
 
 
 class Feed:
@@ -14,10 +13,11 @@ class Feed:
 
     def __init__(self, server, channel):
         self.sent, self.epochs, self.failed = 0, [], []
+        self._is_stopped = False
         self._task = asyncio.ensure_future(self._publish(server, channel))
 
     async def _publish(self, server, channel):
-        while True:
+        while not self._is_stopped:
             try:
                 answer = await server.publish(PublishRequest(channel=channel, data=self.sent))
             except Exception as error:  # whatever the client raises is a failed publish
@@ -28,7 +28,7 @@ class Feed:
                 self.epochs.append(answer.epoch)
             await asyncio.sleep(0.02)
 
-    async def flows(self, number=10, within=10.0):
+    async def flows(self, number=10, within=DEADLINE_S):
         goal = self.sent + number
         async with asyncio.timeout(within):
             while self.sent < goal:
@@ -36,10 +36,8 @@ class Feed:
 
     async def stop(self):
         """Ends the publishing between two publications, so that each was acknowledged."""
-        await self.flows(1)
-        self._task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await self._task
+        self._is_stopped = True
+        await self._task
         return self.sent
 
 
@@ -55,7 +53,7 @@ async def test_a_client_keeps_its_place_while_its_stream_moves_away_and_back(sdk
             feed = Feed(server, channel)
             await feed.flows()
             mover.terminate()
-            assert await mover.exit_code(within=20) == 0
+            assert await mover.exit_code() == 0
             await c.settled()
             await feed.flows()
             await mover.start()

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from centrifuge.exceptions import ClientDisconnectedError
-from harness import Node, Raw, SdkError, cluster, connect, eventually, start_client, token
+from harness import DEADLINE_S, Node, Raw, SdkError, cluster, connect, eventually, start_client, token
 
 ROOM = "chat:room"
 HALF_EMOJI = "\ud83e"
@@ -108,7 +108,7 @@ async def test_info_of_a_token_is_passed_on_as_it_came() -> None:
         await raw.connect(token=token("alice", info=info))
         await raw.call(subscribe={"channel": ROOM})
         await raw.send({"id": 9, "publish": {"channel": ROOM, "data": 1}})
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE_S):
             while "conn_info" not in (text := await raw.socket.recv()) or '"pub"' not in text:
                 pass
         assert '"id":18446744073709551616' in text.replace(": ", ":"), text
@@ -176,7 +176,7 @@ async def test_a_refusal_says_why_to_the_client_and_once_to_the_log(sdk: str) ->
             await raw.socket.send('{"id":7,"publish":{"\x1b[31m\u2028":tru}}')
             assert (await raw.receive())["error"]["code"] == 107
         # The node answers before it writes its log.
-        await eventually(lambda: 'cause="command"' in c[0].log, 5, "the log tells the last refusal")
+        await eventually(lambda: 'cause="command"' in c[0].log, what="the log tells the last refusal")
         lines = [line for line in c[0].log.splitlines() if "client.refused" in line]
         assert len([line for line in lines if "token_secret" in line]) == 1, lines
         assert len(lines) == 2 and not re.search("[\x00-\x1f\u2028]", "".join(lines)), lines

@@ -36,7 +36,7 @@ async def test_an_inbox_that_had_no_owner_when_it_connected_speaks_later(version
                 other.pause()
                 owner.kill()
                 await cable.mend()
-                await newcomer.events.next("connected", within=15)
+                await newcomer.events.next("connected")
                 await alice.events.count(2, "connected")
                 other.resume()
                 await gateway.publish_until_acknowledged(INBOX, {"number": 1})

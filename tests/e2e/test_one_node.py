@@ -1,6 +1,5 @@
 """One node and both SDKs: every verb of the client protocol, recovery, rights and tokens."""
 
-import asyncio
 
 import pytest
 import websockets
@@ -248,7 +247,7 @@ async def test_a_connection_is_refreshed_before_its_token_ends(sdk):
         client = await start_client(sdk, c[0], tokens=tokens)
         async with client:
             await client.events.next("connected")
-            await client.events.count(2, "token asked", within=10)
+            await client.events.count(2, "token asked")
             await client.subscribe("chat:room")
             await client.publish("chat:room", "same connection")
             await client.events.next("publication", data="same connection")

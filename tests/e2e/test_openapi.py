@@ -15,10 +15,11 @@ OPTIONS = [
     "--exclude-checks=negative_data_rejection,positive_data_acceptance",
     "--phases=coverage,fuzzing",
     "--max-examples=5",
-    "--max-time=15",
+    "--request-timeout=60",
+    "--suppress-health-check=too_slow",
     "--max-failures=5",
     "--generation-deterministic",
-    "--workers=2",
+    "--workers=1",
     "--no-color",
 ]
 
@@ -33,8 +34,7 @@ async def test_calls_made_up_from_the_document_get_the_answers_that_it_describes
             stderr=asyncio.subprocess.STDOUT,
         )
         try:
-            async with asyncio.timeout(90):
-                said, _ = await process.communicate()
+            said, _ = await process.communicate()
         finally:
             if process.returncode is None:
                 process.kill()

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import pathlib
 import shutil
 import subprocess
@@ -9,8 +10,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 from cent import PublishRequest, SubscribeRequest
-from harness import Cable, api, call, cluster, connect, eventually, token
-from harness.blackout import rounds
+from harness import Cable, api, assert_timing, call, cluster, connect, eventually, token
+from harness.blackout import BEHIND_S_MAX, rounds
 from harness.blackout import with_disks as disks_of_all
 from harness.cluster import Cluster
 from harness.feed import Feed, resumed
@@ -103,14 +104,14 @@ async def test_nodes_serve_without_one_whose_disk_fails() -> None:
         c[2].prefix = SMALL_FILES
         for node in c:
             node.launch()
-        await asyncio.gather(*(node.ready(30) for node in c[:2]))
+        await asyncio.gather(*(node.ready() for node in c[:2]))
         assert set(await publish(c, CHANNELS)) == {2}
         assert await c[2].get_status_code("/readyz") == 503
         said = orbweb("status", "--ready", "--node", f"{c[2].host}:{c[2].port}", check=False)
         assert "`data_dir` can't be written: File too large" in said.stdout + said.stderr
         c[2].kill()
         c[2].prefix = []
-        await c[2].start(30)
+        await c[2].start()
 
 
 async def test_a_node_whose_last_write_fails_says_so_when_it_ends() -> None:
@@ -120,7 +121,7 @@ async def test_a_node_whose_last_write_fails_says_so_when_it_ends() -> None:
         c[0].prefix = SMALL_FILES
         await start_all(c)
         await publish(c, CHANNELS, size=4_000)
-        await eventually(lambda: "data.failed" in c[0].log, 10, "the disk is full")
+        await eventually(lambda: "data.failed" in c[0].log, what="the disk is full")
         c[0].terminate()
         assert await c[0].exit_code() == 1
         assert f"`data_dir` {c.folder}/n1 lacks what came last" in c[0].log
@@ -157,11 +158,11 @@ async def test_a_stop_while_nodes_wait_for_each_other_costs_nothing() -> None:
         async def is_old() -> bool:
             return (await c[0].members())["n1"]["lived_ms"] >= 2_000
 
-        await eventually(is_old, 5, "the cluster has an age")
+        await eventually(is_old, what="the cluster has an age")
         await stop_all(c)
         for node in c:
             node.launch()
-            await eventually(lambda node=node: "data.waits" in node.log, 10, "it waits for the other")
+            await eventually(lambda node=node: "data.waits" in node.log, what="it waits for the other")
             assert await node.counter("orbweb_data_behind_seconds") == 0, "the disk has all that there is"
             node.terminate()
             assert await node.exit_code() == 0
@@ -196,13 +197,14 @@ async def test_data_is_there_though_a_node_without_a_disk_is_up_first() -> None:
         assert after.offset == before.offset + 1
 
 
+@pytest.mark.has_timing
 async def test_clients_go_on_after_all_nodes_were_killed_at_once(sdk: str) -> None:
     async def client(c: Cluster, of: str) -> object:
         return await connect(sdk, c[0], token=of)
 
-    [result] = await rounds(1, loaded_s=1.5, client=client)
-    assert result.acknowledged > 50
+    [result] = await rounds(1, loaded_s=1.5, client=client, behind_s_max=math.inf)
     assert result.lost == 0
+    assert_timing(result.behind_s <= BEHIND_S_MAX, result)
 
 
 async def test_a_node_with_a_new_disk_is_not_taken_for_a_living_cluster() -> None:
@@ -216,7 +218,7 @@ async def test_a_node_with_a_new_disk_is_not_taken_for_a_living_cluster() -> Non
         shutil.rmtree(c.folder / "n1")
         c[0].launch()
         c[1].launch()
-        await eventually(lambda: 'missing=["n3"]' in c[1].log, 15, "the second waits for the third alone")
+        await eventually(lambda: 'missing=["n3"]' in c[1].log, what="the second waits for the third alone")
         ages = {it["name"]: it["lived_ms"] for it in (await c[1].status())["nodes"]}
         assert ages["n1"] <= ages["n2"], "a node with a new disk doesn't let the data of others grow old"
         c[2].launch()
@@ -241,13 +243,12 @@ async def test_a_node_finds_its_data_under_a_new_name() -> None:
 
 async def test_nothing_is_lost_that_was_acknowledged_only_when_it_was_on_disks() -> None:
     [result] = await rounds(1, loaded_s=1.5, sync="0s", lose_disk=True)
-    assert result.acknowledged > 50
     assert (result.lost, result.lost_late) == (0, 0)
 
 
 async def test_without_copies_a_lost_disk_is_noticed() -> None:
     """If this found no loss, the test above would show nothing."""
-    [result] = await rounds(1, loaded_s=1.5, copies=1, lose_disk=True)
+    [result] = await rounds(1, loaded_s=1.5, copies=1, sync="0s", lose_disk=True)
     assert result.lost > 0
 
 

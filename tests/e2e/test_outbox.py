@@ -60,9 +60,9 @@ async def reader(c: Cluster) -> Node:
     return c.named(await c.running[0].owner("outbox orbweb_outbox"))
 
 
-async def empty(database: Postgres, within: float = 30) -> None:
+async def empty(database: Postgres) -> None:
     count = "SELECT count(*) FROM orbweb_outbox"
-    await eventually(lambda: database.sql(count) == "0", within, "no row is left")
+    await eventually(lambda: database.sql(count) == "0", what="no row is left")
 
 
 async def test_each_row_is_published_once_though_the_reader_dies() -> None:
@@ -73,7 +73,7 @@ async def test_each_row_is_published_once_though_the_reader_dies() -> None:
     ):
         write(database, range(100))
         send(database, range(50))
-        await eventually(lambda: published(c[0], "#alice"), 10, "the first row is published")
+        await eventually(lambda: published(c[0], "#alice"), what="the first row is published")
         (await reader(c)).kill()
         send(database, range(50, 100))
         write(database, range(100, 200))
@@ -90,11 +90,11 @@ async def test_a_pooler_that_keeps_the_connection_of_a_silent_reader_holds_up_no
         cluster(3, args=with_table(database, url)) as c,
     ):
         write(database, range(500))
-        await eventually(lambda: published(c[0], CHANNELS[0]), 10, "the first row is published")
+        await eventually(lambda: published(c[0], CHANNELS[0]), what="the first row is published")
         # It stands still while it publishes.
         (silent := await reader(c)).pause()
         write(database, range(500, 510))
-        await empty(database, 15)
+        await empty(database)
         silent.resume()
         other = next(node for node in c if node is not silent)
         for channel in CHANNELS:
@@ -108,17 +108,17 @@ async def test_a_database_that_restarts_and_a_wrong_row_hold_up_nothing_else() -
             """INSERT INTO orbweb_outbox (method, payload) VALUES ('send', '{"users": [""], "data": 1}')"""
         )
         write(database, range(1))
-        await eventually(lambda: published(c[0], CHANNELS[0]), 10, "the right row is published")
+        await eventually(lambda: published(c[0], CHANNELS[0]), what="the right row is published")
         refused = "SELECT error FROM orbweb_outbox WHERE error IS NOT NULL"
         both = eventually(
-            lambda: "\n" in (told := database.sql(refused)) and told, 5, "the wrong rows have reasons"
+            lambda: "\n" in (told := database.sql(refused)) and told, what="the wrong rows have reasons"
         )
         assert sorted((await both).splitlines()) == [
             "bad request: `user` must be 1 to 254 bytes",
             "unknown channel: the namespace of `nowhere:x` is not configured",
         ]
         database.stop()
-        await eventually(lambda: "outbox.waits" in c[0].log, 10, "the log says that the database is away")
+        await eventually(lambda: "outbox.waits" in c[0].log, what="the log says that the database is away")
         await database.start()
         database.sql("DELETE FROM orbweb_outbox")
         write(database, range(1, 2))
@@ -138,7 +138,7 @@ async def test_a_row_that_the_database_cannot_send_holds_up_nothing() -> None:
         async with cluster(1, args=("--set", f"outbox.database={url}")) as c:
             left = "SELECT id, error FROM orbweb_outbox"
             unsent = "1|the database can't turn the text of this row into UTF-8"
-            await eventually(lambda: database.sql(left, "mixed") == unsent, 10, "all but one are published")
+            await eventually(lambda: database.sql(left, "mixed") == unsent, what="all but one are published")
             assert await published(c[0], "long:a") == list(range(150))
 
 
@@ -163,7 +163,7 @@ async def test_a_table_as_libraries_make_it_in_an_old_database_with_a_certificat
         async with cluster(1, args=args) as c:
             for rows, left in ((f"{unfit}, {message}", 2), (message, 0)):
                 database.sql(insert + rows, "old")
-                await eventually(lambda: database.sql(waiting, "old") == "0", 10, "no row waits")
+                await eventually(lambda: database.sql(waiting, "old") == "0", what="no row waits")
                 reasons = database.sql("""SELECT error FROM "ShopOutbox" ORDER BY id""", "old")
                 assert len(reasons.splitlines()) == left, reasons
                 database.sql("""TRUNCATE "ShopOutbox" RESTART IDENTITY""", "old")

@@ -11,7 +11,7 @@ import aiohttp
 import cent
 import pytest
 import websockets
-from harness import Raw, api, cluster, eventually, token
+from harness import Raw, api, assert_timing, cluster, eventually, token
 from harness.cluster import Cluster
 from harness.fleet import Fleet, fleet
 from harness.hosts import hosts
@@ -73,6 +73,7 @@ async def front(name: str, nodes: Cluster) -> AsyncIterator[Front]:
             yield it
 
 
+@pytest.mark.timing  # the health checks of the proxies must keep up with the nodes
 async def test_clients_and_services_hardly_notice_that_nodes_die_and_restart() -> None:
     notice = ("--set", "drain_notice=3s")
     async with cluster(3, peers=True, args=notice) as c, contextlib.AsyncExitStack() as stack:
@@ -107,6 +108,7 @@ async def test_clients_and_services_hardly_notice_that_nodes_die_and_restart() -
             assert each.clients.longest()[0].seconds < AWAY_S_MAX, str(each)
 
 
+@pytest.mark.has_timing
 async def test_a_node_that_was_away_takes_all_clients_at_once() -> None:
     """Nothing but clients uses these proxies: each call of the server API that a node answers would also tell
     nginx that the node is back."""
@@ -116,8 +118,9 @@ async def test_a_node_that_was_away_takes_all_clients_at_once() -> None:
         fleets = [await stack.enter_async_context(openers(proxy, OPENERS)) for proxy in proxies]
         await away.start()
         there.kill()
-        seconds = await asyncio.gather(*(clients.all_come(BACK_S_MAX) for clients in fleets))
+        seconds = await asyncio.gather(*(clients.all_come() for clients in fleets))
         print({name: round(it, 2) for name, it in zip(PROXIES, seconds, strict=True)})
+        assert_timing(max(seconds) < BACK_S_MAX, seconds)
 
 
 @pytest.mark.parametrize("name", PROXIES)
@@ -163,9 +166,9 @@ async def test_haproxy_finds_the_health_checks_at_the_port_for_operators() -> No
     apart = ("--set", f"admin_listen=127.0.0.1:{admin}")
     checks = {"default-server check": f"default-server check port {admin}"}
     async with cluster(1, start=False, args=apart) as c, proxied("haproxy", c, checks) as proxy:
-        await eventually(lambda: "n1 is DOWN" in proxy.log_path.read_text(), 10, "HAProxy asks the node")
+        await eventually(lambda: "n1 is DOWN" in proxy.log_path.read_text(), what="HAProxy asks the node")
         c[0].launch()
-        await eventually(lambda: "n1 is UP" in proxy.log_path.read_text(), 20, "HAProxy hears that it is ready")
+        await eventually(lambda: "n1 is UP" in proxy.log_path.read_text(), what="HAProxy hears that it is ready")
         trust = ssl.create_default_context(cafile=proxy.authority)
         async with await Raw.dial(proxy.ws, ssl=trust, host=HOST) as raw:
             await raw.connect(token=token("alice"))

@@ -13,7 +13,7 @@ import pysher
 import pytest
 import yarl
 from aiohttp import web
-from harness import API_KEY, Raw, cluster, connect, eventually, token
+from harness import API_KEY, DEADLINE_S, Raw, cluster, connect, eventually, token
 from harness.backend import Backend
 from harness.events import Events
 from harness.node import Node, orbweb
@@ -23,7 +23,8 @@ import pusher
 
 
 def service(node: Node) -> pusher.Pusher:
-    return pusher.Pusher(APP["id"], APP["key"], APP["secret"], ssl=False, host=node.host, port=node.port)
+    address = {"ssl": False, "host": node.host, "port": node.port}
+    return pusher.Pusher(APP["id"], APP["key"], APP["secret"], timeout=int(DEADLINE_S), **address)
 
 
 async def joined(client: Page, channel: str) -> dict:
@@ -54,11 +55,11 @@ async def test_pages_on_three_nodes_see_each_other_though_one_is_killed() -> Non
         assert (await bo.events.next("event", name=event))["data"] == {"n": 2}
         c[1].kill()
         for client in (ann, other):
-            await client.events.next("left", within=20, user="bo")
+            await client.events.next("left", user="bo")
         await c[1].start()
         for client in (ann, other):
-            await client.events.next("joined", within=20, user="bo")
-        assert (await bo.events.next("subscribed", within=10))["members"] == ["ann", "bo"]
+            await client.events.next("joined", user="bo")
+        assert (await bo.events.next("subscribed"))["members"] == ["ann", "bo"]
         await asyncio.to_thread(api.trigger, "presence-room", event, {"n": 3})
         for client, name in ((ann, "Made"), (bo, event), (other, event)):
             assert (await client.events.next("event", name=name))["data"] == {"n": 3}
@@ -100,7 +101,7 @@ async def test_services_use_their_own_library() -> None:
         await joined(bo, "cache-a")
         assert (await bo.events.next("event", name="state"))["data"] == {"on": True}
         await ann.sign_in()
-        await asyncio.wait_for(signed_in(c[1], "7"), 5)
+        await asyncio.wait_for(signed_in(c[1], "7"), DEADLINE_S)
         await ask(api.send_to_user, "7", "hello", {"n": 1})
         assert (await ann.events.next("event", channel="user"))["data"] == {"n": 1}
         await ask(api.terminate_user_connections, "7")
@@ -131,7 +132,9 @@ async def application(*paths: str) -> AsyncIterator[tuple[Backend, str]]:
     """An application with an address for each path, and the hooks for them."""
     backend = Backend()
     await backend.start()
-    hooks = [f'[[hooks]]\nname = "{path}"\nurl = "http://127.0.0.1:{backend.port}/{path}"\n' for path in paths]
+    site = f"http://127.0.0.1:{backend.port}"
+    # The longest timeout that events may have: a webhook that times out is sent again.
+    hooks = [f'[[hooks]]\nname = "{path}"\nurl = "{site}/{path}"\ntimeout = "4s"\n' for path in paths]
     try:
         yield backend, "".join(hooks) + '[session]\noffline_after = "1s"\n'
     finally:
@@ -156,10 +159,10 @@ async def test_an_application_is_told_each_thing_though_a_node_dies_and_it_was_a
             return [f"{event['channel']} {event.get('user_id', '')}".strip() for event in events]
 
         everybody = ["presence-a ann", "presence-a bo"]
-        await eventually(lambda: names("member_added") == everybody, 10, "both have come")
-        await eventually(lambda: len(names("channel_occupied")) == 2, 10, "two channels are occupied")
-        await eventually(lambda: names("cache_miss") == ["cache-a"], 10, "the cache is empty")
-        await eventually(lambda: len(names("client_event")) == 1, 10, "a client's event")
+        await eventually(lambda: names("member_added") == everybody, what="both have come")
+        await eventually(lambda: len(names("channel_occupied")) == 2, what="two channels are occupied")
+        await eventually(lambda: names("cache_miss") == ["cache-a"], what="the cache is empty")
+        await eventually(lambda: len(names("client_event")) == 1, what="a client's event")
         said = next(event for event in told(backend) if event["name"] == "client_event")
         assert said == {
             "name": "client_event",
@@ -174,12 +177,12 @@ async def test_an_application_is_told_each_thing_though_a_node_dies_and_it_was_a
         backend.answers["webhooks"] = lambda _: web.Response(status=503)
         c[1].kill()
         await bo.close()
-        await eventually(lambda: names("member_removed") == ["presence-a bo"], 20, "a first try")
+        await eventually(lambda: names("member_removed") == ["presence-a bo"], what="a first try")
         backend.requests.clear()
         backend.answers["webhooks"] = lambda _: web.Response(status=200)
-        await eventually(lambda: names("member_removed") == ["presence-a bo"], 20, "it is told again")
+        await eventually(lambda: names("member_removed") == ["presence-a bo"], what="it is told again")
         await ann.close()
-        await eventually(lambda: len(names("channel_vacated")) == 2, 20, "both channels are empty")
+        await eventually(lambda: len(names("channel_vacated")) == 2, what="both channels are empty")
         assert names("member_removed") == ["presence-a bo", "presence-a ann"]
 
 
@@ -189,7 +192,7 @@ async def test_webman_has_its_own_names_and_two_addresses() -> None:
     async with application("channels", "users") as (backend, hooks), cluster(1, more=hooks + config) as c:
         async with page(c[0], "ann") as ann:
             await joined(ann, "presence-a")
-            await eventually(lambda: told(backend, "channels") and told(backend, "users"), 10, "somebody is there")
+            await eventually(lambda: told(backend, "channels") and told(backend, "users"), what="somebody is there")
         channel = {"channel": "presence-a"}
         user = channel | {"user_id": "ann"}
         expected = {
@@ -197,7 +200,7 @@ async def test_webman_has_its_own_names_and_two_addresses() -> None:
             "users": [user | {"name": "user_added"}, user | {"name": "user_removed"}],
         }
         for path, events in expected.items():
-            await eventually(lambda path=path, events=events: told(backend, path) == events, 10, f"all about {path}")
+            await eventually(lambda path=path, events=events: told(backend, path) == events, what=f"all about {path}")
 
 
 async def test_old_and_new_pages_share_a_room() -> None:
@@ -221,7 +224,7 @@ async def test_old_and_new_pages_share_a_room() -> None:
             heard = await old.events.count(3, "event")
             assert [(it["name"], it["data"]["n"]) for it in heard] == [(event, 1), ("message", 2), (event, 3)]
             await away.start()
-            assert [(await new.events.next("publication", within=30))["data"]["n"] for _ in range(2)] == [2, 3]
+            assert [(await new.events.next("publication"))["data"]["n"] for _ in range(2)] == [2, 3]
 
 
 async def test_operators_see_these_clients_as_all_others() -> None:
@@ -231,7 +234,7 @@ async def test_operators_see_these_clients_as_all_others() -> None:
         for client in (ann, bo):
             await joined(client, "presence-a")
         await ann.sign_in()
-        await asyncio.wait_for(signed_in(c[1], "shop-7"), 5)
+        await asyncio.wait_for(signed_in(c[1], "shop-7"), DEADLINE_S)
         await asyncio.to_thread(service(c[1]).trigger, "presence-a", "made", {"n": 1})
         await ann.events.next("event", name="made")
         words = ("top", "--node", c[0].http, "--once", "--json")
@@ -253,7 +256,7 @@ async def test_two_apps_share_nothing() -> None:
         blog = pusher.Pusher("2", "key-2", "secret-2", ssl=False, host=c[0].host, port=c[0].port)
         await joined(ann, "presence-a")
         await ann.sign_in()
-        await asyncio.wait_for(signed_in(c[0], "0-7"), 5)
+        await asyncio.wait_for(signed_in(c[0], "0-7"), DEADLINE_S)
         assert await asyncio.to_thread(blog.channels_info) == {"channels": {}}
         assert await asyncio.to_thread(blog.users_info, "presence-a") == {"users": []}
         await asyncio.to_thread(blog.trigger, "presence-a", "other", {})

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from urllib.parse import parse_qs
 
 import pytest
-from harness import API_KEY, Node, cluster
+from harness import API_KEY, DEADLINE_S, Node, cluster
 from harness.js_client import MODULES
 from harness.pusher import APP, CONFIG
 from playwright.async_api import BrowserContext, Page, Route, async_playwright, expect
@@ -16,6 +16,7 @@ from playwright.async_api import BrowserContext, Page, Route, async_playwright, 
 import pusher
 
 pytestmark = pytest.mark.browser
+expect.set_options(timeout=DEADLINE_S * 1000)
 
 SITE = "http://shop.test"
 LIBRARIES = ("pusher-js/dist/web/pusher.min.js", "laravel-echo/dist/echo.iife.js")
@@ -111,5 +112,5 @@ async def test_pages_with_echo_whisper_and_see_who_is_there() -> None:
 async def test_pages_of_other_sites_can_not_connect() -> None:
     config = CONFIG.replace("client_events = true", 'allowed_origins = ["http://other.test"]')
     async with cluster(1, more=config) as c, pages(("ann", c[0])) as (ann,):
-        await expect(ann.locator("#state")).to_have_text("disconnected", timeout=20_000)
+        await expect(ann.locator("#state")).to_have_text("disconnected")
         assert json.loads(await ann.evaluate("JSON.stringify(echo.socketId() ?? null)")) is None

@@ -2,8 +2,10 @@
 
 import array
 import asyncio
+import math
 
 import pytest
+from harness import DEADLINE_S
 from harness.failover import Plan, Report
 from harness.faults import ROLES, Fault, schedule
 from harness.recorder import ACKNOWLEDGED, CUT, REFUSED, Recorder, Resumption
@@ -86,13 +88,13 @@ async def test_a_second_subscription_keeps_its_position_only_by_recovery(books):
 async def test_a_publish_that_was_cut_off_was_taken_if_somebody_has_it(books):
     books.send(CUT, CUT)
     books.receive(1)
-    assert list(books.recorder.taken_unanswered()) == [(0, 1)]
+    assert list(books.recorder.taken_unanswered(math.inf)) == [(0, 1)]
 
 
 async def test_a_publish_that_was_cut_off_was_taken_if_one_behind_it_was_answered(books):
     for overtaken in (False, True):
         books.line.answer(books.line.send(1), CUT, overtaken)
-    assert list(books.recorder.taken_unanswered()) == [(0, 1)]
+    assert list(books.recorder.taken_unanswered(math.inf)) == [(0, 1)]
 
 
 async def test_a_publish_that_waited_long_can_not_have_crossed_the_close(books):
@@ -104,7 +106,7 @@ async def test_a_publish_that_waited_long_can_not_have_crossed_the_close(books):
 
 async def test_waiting_ends_with_the_last_or_says_what_is_missing(books):
     books.send(ACKNOWLEDGED, ACKNOWLEDGED)
-    waiting = asyncio.ensure_future(books.account.gets(books.account.lacks(), 5))
+    waiting = asyncio.ensure_future(books.account.gets(books.account.lacks(), DEADLINE_S))
     await asyncio.sleep(0)
     books.receive(0, 1)
     assert await waiting == set()
@@ -114,10 +116,10 @@ async def test_waiting_ends_with_the_last_or_says_what_is_missing(books):
 
 async def test_each_goal_is_waited_for_anew(books):
     books.send(ACKNOWLEDGED)
-    await books.recorder.reaches(1, 1)
+    await books.recorder.reaches(1)
     with pytest.raises(TimeoutError):
         await books.recorder.reaches(2, 0.01)
-    waiting = asyncio.ensure_future(books.recorder.reaches(2, 5))
+    waiting = asyncio.ensure_future(books.recorder.reaches(2))
     await asyncio.sleep(0)
     books.send(ACKNOWLEDGED)
     await waiting

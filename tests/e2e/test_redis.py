@@ -8,7 +8,7 @@ import socket
 import time
 
 import pytest
-from harness import API_KEY, Node, eventually, settings
+from harness import API_KEY, DEADLINE_S, Node, eventually, settings
 from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, request, start_all
 from harness.redis_judge import Twins, ValueCommands
 
@@ -141,7 +141,7 @@ async def test_a_client_may_write_a_long_pipeline_before_it_reads():
         client = await connect(c[0])
         client.writer.transport.pause_reading()
         client.send([["SET", "k", value], ["GET", "k"]] * count)
-        await asyncio.wait_for(client.writer.drain(), 30)
+        await asyncio.wait_for(client.writer.drain(), DEADLINE_S)
         client.writer.write_eof()
         client.writer.transport.resume_reading()
         assert await client.rest() == b"+OK\r\n$20000\r\n%s\r\n" % value * count
@@ -321,9 +321,9 @@ async def test_each_node_is_a_sentinel_that_names_itself_and_knows_the_living():
             ports = [entry[entry.index(b"port") + 1] for entry in await client("SENTINEL", "sentinels", "mymaster")]
             return ports == [b"%d" % node.redis_port for node in nodes]
 
-        await eventually(lambda: names(c[1]), 10)
+        await eventually(lambda: names(c[1]))
         c[1].kill()
-        await eventually(names, 10)
+        await eventually(names)
 
 
 async def test_a_full_node_refuses_and_drops_nothing():
@@ -341,20 +341,20 @@ async def test_a_full_node_refuses_and_drops_nothing():
         async def has_room() -> bool:
             return await client("SET", "again", value) == "OK"
 
-        await eventually(has_room, 20)
+        await eventually(has_room)
 
 
 async def test_values_outlast_a_stop_of_all_nodes():
     async with redis_cluster(2, on_disk=True, peers=True) as c:
         with contextlib.closing(await connect(c[0])) as client:
             await client.pipeline([["SET", n, n] for n in range(100)])
-            await client.pipeline([["DEL", 0], ["INCR", 1], ["EXPIRE", 2, 1000], ["MOVE", 3, 5]])
+            await client.pipeline([["DEL", 0], ["INCR", 1], ["EXPIRE", 2, 10_000], ["MOVE", 3, 5]])
         for node in c:
             node.terminate()
         for node in c:
-            assert await node.exit_code(30) == 0
+            assert await node.exit_code() == 0
         await start_all(c)
         client = await connect(c[1])
         assert await client("MGET", *range(100)) == [None, b"2", b"2", None, *(b"%d" % n for n in range(4, 100))]
-        assert 900 < await client("TTL", 2) <= 1000
+        assert 9000 < await client("TTL", 2) <= 10_000
         assert await client.pipeline([["TTL", 4], ["SELECT", 5], ["GET", 3]]) == [-1, "OK", b"3"]

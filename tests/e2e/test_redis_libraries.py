@@ -2,9 +2,8 @@
 
 import asyncio
 import contextlib
-import os
 import pathlib
-import secrets
+import random
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,12 +14,15 @@ import socketio
 from aiohttp import web
 from channels_redis.pubsub import RedisPubSubChannelLayer
 from django.core.cache.backends.redis import RedisCache
-from harness import Cluster, eventually
+from harness import DEADLINE_S, Cluster, eventually
 from harness.js_client import MODULES
 from harness.node import free_port
 from harness.redis import redis_cluster
 
 import redis
+
+# One process runs them all, in this order.
+pytestmark = pytest.mark.xdist_group("redis_libraries")
 
 HOST = "127.0.0.1"
 NODE = ["node", str(MODULES / "redis_libraries.js")]
@@ -47,7 +49,7 @@ def url(port: int, database: int = 0) -> str:
 
 
 def clients(ports: list[int], **options: object) -> list[redis.Redis]:
-    return [redis.Redis(HOST, port, socket_timeout=20, **options) for port in ports]
+    return [redis.Redis(HOST, port, socket_timeout=DEADLINE_S, **options) for port in ports]
 
 
 @contextlib.asynccontextmanager
@@ -75,7 +77,7 @@ async def run(*command: object) -> str:
 async def subscribed(port: int, channel: str, count: int) -> None:
     """Waits for libraries that subscribe in the background."""
     [client] = clients([port])
-    await eventually(lambda: client.pubsub_numsub(channel)[0][1] == count, 20, f"{count} in {channel}")
+    await eventually(lambda: client.pubsub_numsub(channel)[0][1] == count, what=f"{count} in {channel}")
 
 
 @pytest.mark.parametrize(
@@ -106,7 +108,7 @@ async def test_laravel(ports: list[int]) -> None:
     await run(*PHP, "laravel", *ports)
 
 
-@pytest.mark.skipif("WORKERMAN_ORIGINALS" not in os.environ, reason="needs Workerman's libraries from Composer")
+@pytest.mark.originals
 async def test_the_client_of_workerman(ports: list[int], tmp_path: pathlib.Path) -> None:
     said = await run("php", pathlib.Path(PHP[1]).with_name("workerman_redis.php"), "start", tmp_path, *ports)
     assert '@["workerman:news","42"]' in said
@@ -118,7 +120,7 @@ async def test_action_cable(ports: list[int]) -> None:
 
 
 def test_the_calls_of_action_cable_in_resp3(ports: list[int]) -> None:
-    listener = redis.Connection(HOST, ports[0], protocol=3, client_name="ActionCable-PID-7", socket_timeout=20)
+    listener = redis.Connection(HOST, ports[0], protocol=3, client_name="ActionCable-PID-7", socket_timeout=DEADLINE_S)
 
     def pushed() -> list:
         return listener.read_response(push_request=True)
@@ -165,7 +167,7 @@ async def test_python_socketio(ports: list[int]) -> None:
     await web.TCPSite(runner, HOST, port).start()
     client = socketio.AsyncClient()
     client.on("n", heard.put_nowait)
-    await client.connect(f"http://{HOST}:{port}", transports=["websocket"], wait_timeout=20)
+    await client.connect(f"http://{HOST}:{port}", transports=["websocket"], wait_timeout=DEADLINE_S)
     await subscribed(ports[1], "socketio", 1)
     emitter = socketio.RedisManager(url(ports[1]), write_only=True)
     for n in range(20):
@@ -193,8 +195,8 @@ def test_flask_session(ports: list[int]) -> None:
 
 
 def test_the_cache_of_django(ports: list[int]) -> None:
-    a, b, c = (RedisCache(url(port, 2), {"OPTIONS": {"socket_timeout": 20}}) for port in ports)
-    page = secrets.token_bytes(300_000)
+    a, b, c = (RedisCache(url(port, 2), {"OPTIONS": {"socket_timeout": DEADLINE_S}}) for port in ports)
+    page = random.Random(1).randbytes(300_000)
     a.set_many({"page": page, "n": 1, "list": [1, 2]}, timeout=600)
     assert b.get_many(["page", "list", "none"]) == {"page": page, "list": [1, 2]}
     assert [c.add("n", 7), c.add("new", 7), b.incr("n", 4), a.decr("n")] == [False, True, 5, 4]
@@ -220,7 +222,7 @@ async def test_the_pub_sub_layer_of_django_channels(ports: list[int]) -> None:
 
 async def test_libraries_find_another_node_and_all_values_after_a_kill(nodes: Cluster, ports: list[int]) -> None:
     """Comes last: the cluster lacks a node afterwards."""
-    sentinel = redis.Sentinel([(HOST, port) for port in ports], socket_timeout=20, sentinel_kwargs={"retry": None})
+    sentinel = redis.Sentinel([(HOST, port) for port in ports], socket_timeout=DEADLINE_S, sentinel_kwargs={"retry": None})
     found = sentinel.master_for("mymaster")
     assert sentinel.discover_master("mymaster") == (HOST, ports[0])
     lock = found.lock("kill:lock", timeout=600)

@@ -6,7 +6,7 @@ import hashlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import settings
+from harness import DEADLINE_S, settings
 from harness.redis import RedisClient, redis_cluster, redis_server
 
 import redis
@@ -130,10 +130,10 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
         return n"""
     torn = "return (redis.call('get', KEYS[1]) or 0) + (redis.call('get', KEYS[2]) or 0)"
     async with redis_cluster(3) as c:
-        clients = [redis.Redis(port=node.redis_port, host="127.0.0.1", socket_timeout=30, retry=None) for node in c]
+        clients = [redis.Redis(port=node.redis_port, host="127.0.0.1", socket_timeout=DEADLINE_S, retry=None) for node in c]
         listener = clients[0].pubsub()
         listener.subscribe("counted")
-        assert listener.get_message(timeout=30)["type"] == "subscribe"
+        assert listener.get_message(timeout=DEADLINE_S)["type"] == "subscribe"
 
         def count(worker: int) -> list[int]:
             client = clients[worker % 3]
@@ -143,11 +143,11 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
 
         with ThreadPoolExecutor(9) as pool:
             assert sorted(n for numbers in pool.map(count, range(9)) for n in numbers) == list(range(1, 91))
-        assert sorted(int(listener.get_message(timeout=30)["data"]) for _ in range(90)) == list(range(1, 91))
+        assert sorted(int(listener.get_message(timeout=DEADLINE_S)["data"]) for _ in range(90)) == list(range(1, 91))
         with pytest.raises(redis.ResponseError, match="it has changed nothing"):
             clients[1].eval("redis.call('del', KEYS[1]) redis.call('publish', 'counted', 0) while true do end", 1, "{hot}up")
         clients[1].publish("counted", "end")
-        assert listener.get_message(timeout=30)["data"] == b"end"
+        assert listener.get_message(timeout=DEADLINE_S)["data"] == b"end"
         assert clients[2].get("{hot}up") == b"90"
 
 
@@ -181,7 +181,8 @@ async def test_a_watched_key_guards_what_a_script_writes_beside_it() -> None:
 
     async def copy(port: int) -> None:
         with contextlib.closing(await RedisClient.connect(port)) as client:
-            for _ in range(50):
+            # `None` is a transaction that has met the counter.
+            while len(copies) < 100 or None not in copies:
                 _, seen = await client.pipeline([["WATCH", "{t}n"], ["GET", "{t}n"]])
                 queued = [["SCRIPT", "LOAD", put], ["EVAL", put, 1, "{t}copy", seen or 0]]
                 copies.append((await client.pipeline([["MULTI"], *queued, ["EXEC"]]))[-1])
@@ -193,7 +194,6 @@ async def test_a_watched_key_guards_what_a_script_writes_beside_it() -> None:
                 both = await counter.pipeline([["MULTI"], ["INCR", "{t}n"], ["INCR", "{t}copy"], ["EXEC"]])
                 assert both[-1][0] == both[-1][1]
             await copying
-    assert None in copies, "some meet the counter"
     assert [done for done in copies if done and done[-1] != "OK"] == [], "nothing was written, so they may try again"
 
 

@@ -14,7 +14,7 @@ async def test_a_running_node_takes_over_what_can_change_and_survives_a_wrong_fi
             said = node.log.count(event)
             node.config_path.write_text(changed)
             node.process.send_signal(signal.SIGHUP)
-            await eventually(lambda: node.log.count(event) > said, 5, event)
+            await eventually(lambda: node.log.count(event) > said, what=event)
 
         async def status(key: str) -> int:
             return await node.get_status_code("/api/status", **{"X-API-Key": key})

@@ -134,7 +134,7 @@ async def test_a_key_does_what_its_rights_name_and_is_replaced_while_the_node_ru
             tables = "".join(f", {table(secret)}" for secret in secrets)
             node.config_path.write_text(text.replace(f'"{API_KEY}"', f'"{API_KEY}"{tables}'))
             node.process.send_signal(signal.SIGHUP)
-            await eventually(lambda: node.log.count("config.reloaded") > said, 5, "a reload")
+            await eventually(lambda: node.log.count("config.reloaded") > said, what="a reload")
 
         await reload(old)
         async with api(node, old) as server:

@@ -11,8 +11,9 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from harness import cluster, connect, token
+from harness import DEADLINE_S, cluster, connect, token
 from harness.node import BINARY
+from harness.skips import NO_SYSTEMD
 
 UNIT = pathlib.Path(__file__).parents[2] / "docs" / "orbweb.service"
 
@@ -25,7 +26,7 @@ class Manager:
         self.socket.bind(address)
         self.socket.setblocking(False)
 
-    async def hears(self, pattern: str, within: float = 15) -> re.Match[str]:
+    async def hears(self, pattern: str, within: float = DEADLINE_S) -> re.Match[str]:
         """The next message that matches; others are skipped."""
         async with asyncio.timeout(within):
             while True:
@@ -72,7 +73,7 @@ async def test_a_start_tells_what_it_waits_for(
             await systemd.hears(r"READY=1\nSTATUS=2 nodes, 0 clients")
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs Debian's systemd")
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason=NO_SYSTEMD)
 def test_systemd_takes_the_unit(tmp_path: pathlib.Path) -> None:
     unit = tmp_path / UNIT.name
     unit.write_text(UNIT.read_text().replace("/usr/local/bin/orbweb", str(BINARY)))

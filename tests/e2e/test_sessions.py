@@ -58,7 +58,7 @@ async def test_what_ends_while_a_client_is_away_is_not_there_when_it_is_back(sdk
             await cable.cut()
             await server.unsubscribe(UnsubscribeRequest(user="alice", channel="chat:news"))
             await cable.mend()
-            await alice.events.next("unsubscribed", 15, channel="chat:news")
+            await alice.events.next("unsubscribed", channel="chat:news")
 
 
 async def test_attributes_set_through_one_node_are_read_through_another(sdk):
@@ -152,13 +152,13 @@ async def test_a_connection_that_stays_keeps_following_its_record_when_the_owner
             await alice.events.next("subscribed", channel="chat:a")
             c[2].kill()
             await server.subscribe(SubscribeRequest(user=user, channel="chat:b"))
-            await alice.events.next("subscribed", channel="chat:b", within=10)
+            await alice.events.next("subscribed", channel="chat:b")
             await server.unsubscribe(UnsubscribeRequest(user=user, channel="chat:a"))
-            await alice.events.next("unsubscribed", channel="chat:a", within=10)
+            await alice.events.next("unsubscribed", channel="chat:a")
 
             async def delivered():
                 await server.publish(PublishRequest(channel="chat:b", data="on"))
                 return alice.events.seen("publication", channel="chat:b")
 
-            await eventually(delivered, 10, "publications go on")
+            await eventually(delivered, what="publications go on")
             assert len(alice.events.seen("connected")) == 1, "it cost the connection"

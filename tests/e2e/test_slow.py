@@ -57,6 +57,7 @@ async def copied(c):
     return sum([await node.counter("orbweb_copy_pulled_total") for node in c])
 
 
+@pytest.mark.timing  # only one node may be slow
 @pytest.mark.parametrize(("runs_s", "of_s"), [(0.05, 1.0), (0.005, 0.1)])
 async def test_a_follower_with_a_twentieth_of_a_core_costs_no_commit(runs_s, of_s):
     recorder = Recorder()

@@ -2,7 +2,8 @@
 
 import contextlib
 
-from harness import Node, Raw, cluster, connect, eventually, token
+import pytest
+from harness import RARE_PINGS, Node, Raw, cluster, connect, eventually, time_limit, token
 from harness.bulk import Bulk
 
 MIB = 1024 * 1024
@@ -38,9 +39,10 @@ async def reader(stack: contextlib.AsyncExitStack, node: Node, user: str, channe
     return raw
 
 
+@pytest.mark.has_timing
 async def test_answers_that_nobody_reads_take_little_memory() -> None:
     channels = [f"chat:{n}" for n in range(SILENT)]
-    async with cluster(1) as c, contextlib.AsyncExitStack() as stack:
+    async with cluster(1, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as stack:
         async with Bulk(c.nodes) as bulk:
             for _ in range(PUBLICATIONS):
                 await bulk.broadcast(channels, data=DATA)
@@ -59,7 +61,7 @@ async def test_answers_that_nobody_reads_take_little_memory() -> None:
             now = await c[0].counter("orbweb_gateway_commands_total")
             return now >= commands + SILENT * REQUESTS
 
-        await eventually(taken, 10, "the node has taken all requests")
+        await eventually(taken, what="the node has taken all requests")
         most = 0
         for n in range(20):
             await c[0].publish_until_acknowledged("chat:witness", n)
@@ -68,7 +70,8 @@ async def test_answers_that_nobody_reads_take_little_memory() -> None:
             assert await c[0].counter("orbweb_memory_unsent") <= KEPT_MAX
         print(f"grew by {(most - before) / MIB:.0f} MiB")
         assert most - before < GROWTH_MAX + AREA
-        await eventually(lambda: c[0].memory_bytes() - before < GROWTH_MAX, 1, "what is free has gone back")
+        with time_limit(1):
+            await eventually(lambda: c[0].memory_bytes() - before < GROWTH_MAX, what="what is free has gone back")
         assert await c[0].counter("orbweb_gateway_reads_delayed_total") > 0
         assert await c[0].counter("orbweb_gateway_closed_slow_total") == 0
         # A client that reads again gets all its answers, in the order in which it asked.
@@ -81,7 +84,7 @@ async def test_answers_that_nobody_reads_take_little_memory() -> None:
 
 
 async def test_slow_clients_miss_what_their_channels_may_drop() -> None:
-    async with cluster(1, more=DROPPING) as c, contextlib.AsyncExitStack() as stack:
+    async with cluster(1, more=DROPPING, args=RARE_PINGS) as c, contextlib.AsyncExitStack() as stack:
         raws = {name: await reader(stack, c[0], name, f"{name}:a") for name in ("board", "game")}
         for raw in raws.values():
             raw.socket.transport.pause_reading()

@@ -5,11 +5,13 @@ import time
 
 import pytest
 from cent import SubscribeRequest
-from harness import Cable, SdkError, api, call, cluster, connect, eventually, token
+from harness import Cable, SdkError, api, assert_timing, call, cluster, connect, eventually, time_limit, token
 
-# Short, so that tests needn't wait; longer than a reconnect of either SDK takes.
+# Short, so that tests needn't wait.
 OFFLINE_AFTER_S = 3
-WATCHED = ("--set", "client.allow_status=true", "--set", f"session.offline_after={OFFLINE_AFTER_S}s")
+# With the default of `offline_after`, 10 s, a client has ample time to reconnect.
+ALLOWED = ("--set", "client.allow_status=true")
+WATCHED = (*ALLOWED, "--set", f"session.offline_after={OFFLINE_AFTER_S}s")
 
 
 async def watch(client, user):
@@ -17,11 +19,12 @@ async def watch(client, user):
     return (await client.subscribe(f"@{user}"))["data"]
 
 
-async def heard(client, user, within=10):
+async def heard(client, user):
     """The next change of a user's status that a watching client is told."""
-    return (await client.events.next("publication", within, channel=f"@{user}"))["data"]
+    return (await client.events.next("publication", channel=f"@{user}"))["data"]
 
 
+@pytest.mark.has_timing
 async def test_who_watches_is_told_of_the_first_connection_and_the_last(sdk):
     async with cluster(3, args=WATCHED) as c:
         async with await connect(sdk, c[0], token=token("bob")) as bob:
@@ -36,7 +39,8 @@ async def test_who_watches_is_told_of_the_first_connection_and_the_last(sdk):
             assert not bob.events.seen("publication", channel="@alice")[1:], "one device is left"
             gone = time.monotonic()
             await other.close()
-            told = await heard(bob, "alice", OFFLINE_AFTER_S + 5)
+            with time_limit(OFFLINE_AFTER_S + 5):
+                told = await heard(bob, "alice")
             took = time.monotonic() - gone
             assert took >= OFFLINE_AFTER_S - 0.1
             assert told["online"] is False
@@ -55,8 +59,9 @@ async def test_who_watches_is_told_of_the_first_connection_and_the_last(sdk):
 
 
 @pytest.mark.parametrize("victim", ["owner", "gateway", "gateway and owner"])
+@pytest.mark.has_timing
 async def test_a_death_is_announced_only_for_who_stays_away(sdk, victim):
-    async with cluster(3, args=WATCHED) as c, Cable(c[0], c[1]) as cable:
+    async with cluster(3, args=ALLOWED) as c, Cable(c[0], c[1]) as cable:
         owner = c[0] if victim == "gateway and owner" else c[2]
         killed = c[2] if victim == "owner" else c[0]
         back, away = await c.key(owner, "back-"), await c.key(owner, "away-", avoid=())
@@ -71,9 +76,10 @@ async def test_a_death_is_announced_only_for_who_stays_away(sdk, victim):
                     await lost.close()
                 killed.kill()
                 if victim != "owner":
-                    await stays.events.count(2, "connected", within=20)
+                    await stays.events.count(2, "connected")
                     await lost.close()
-                told = await heard(bob, away, OFFLINE_AFTER_S + 10)
+                with time_limit(20):
+                    told = await heard(bob, away)
                 assert told["online"] is False
                 assert await call(c[1], "user_status", user=back) == {"online": True}
                 assert not [e for e in bob.events.seen("publication", channel=f"@{back}") if not e["data"]["online"]]
@@ -107,6 +113,7 @@ async def test_nobody_but_the_cluster_says_who_is_online():
             assert not bob.events.seen("publication")
 
 
+@pytest.mark.has_timing
 async def test_what_is_kept_of_a_user_ends_with_the_session():
     """Subscriptions and attributes outlive the last connection by `session.ttl`, not longer."""
     args = (*WATCHED, "--set", "session.ttl=12s")
@@ -117,12 +124,13 @@ async def test_what_is_kept_of_a_user_ends_with_the_session():
             await asyncio.sleep(13)
             kept = await call(c[1], "session_get", user="alice")
             assert kept == {"attributes": {"k": 1}}, "a connection is there"
-        await asyncio.sleep(8)
-        assert await call(c[1], "session_get", user="alice") == kept
+            left = time.monotonic()
 
         async def ended():
             return await call(c[0], "session_get", user="alice") == {"attributes": {}}
 
-        await eventually(ended, 20, "the end of what was kept")
+        await eventually(ended, what="the end of what was kept")
+        assert time.monotonic() - left > 8
+        assert_timing(time.monotonic() - left < 28, "it was kept for too long")
         async with await connect("python", c[1], token=token("alice")) as alice:
             assert not alice.events.seen("subscribed", channel="chat:a")

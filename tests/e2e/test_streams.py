@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import aiohttp
 import pytest
-from harness import Cable, Load, Node, SdkError, cluster, connect, eventually, token
+from harness import DEADLINE_S, Cable, Load, Node, SdkError, cluster, connect, eventually, token
 from harness.proxies import PROXIES, proxied
 
 # The text before and behind each message.
@@ -43,7 +43,7 @@ class Feed:
             feed._address = {name: reply[name] for name in ("node", "session")}
             yield feed
 
-    async def next(self, within: float = 10.0) -> dict[str, Any]:
+    async def next(self, within: float = DEADLINE_S) -> dict[str, Any]:
         """The next message. At the end, `EOFError`."""
         async with asyncio.timeout(within):
             try:
@@ -168,7 +168,7 @@ async def test_proxies_pass_each_message_on_at_once() -> None:
                 trust = ssl.create_default_context(cafile=proxy.authority)
                 for kind in ("http_stream", "sse"):
                     if name == "caddy":
-                        await eventually(functools.partial(answers, kind, to, trust), 10)
+                        await eventually(functools.partial(answers, kind, to, trust))
                     else:
                         assert await answers(kind, to, trust), f"{kind} through {name}"
 
@@ -188,14 +188,14 @@ class Curl:
 
     async def event(self) -> dict[str, Any]:
         assert self._process.stdout
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             # Events that only tell an id are left out.
             while not (event := await self._process.stdout.readuntil(b"\n\n")).startswith(b"data: "):
                 pass
         return json.loads(event.removeprefix(b"data: "))
 
     async def ended(self) -> None:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             output = await self._process.communicate()
         assert (output, self._process.returncode) == ((b"", b""), 0)
 

@@ -8,7 +8,7 @@ import signal
 
 import pytest
 from cent import InfoRequest, PublishRequest
-from harness import Cable, Load, api, cluster, connect, eventually, token
+from harness import Cable, Load, api, cluster, connect, eventually, time_limit, token
 from harness.node import orbweb
 from harness.settings import API_KEY
 
@@ -178,7 +178,7 @@ async def test_a_node_that_leaves_under_load_takes_nothing_with_it():
             await load.flows()
             here = await presence(rooms, c)
             c[2].terminate()
-            assert await c[2].exit_code(within=20) == 0
+            assert await c[2].exit_code() == 0
             assert await presence(rooms, c.running) == here
             await moves.events.next("connected")
             assert moves.events.seen("connecting", code=3001), moves.events.seen("connecting")
@@ -213,46 +213,52 @@ async def presence(channels, nodes):
     return told[0]
 
 
+@pytest.mark.has_timing
 async def test_a_second_signal_ends_a_drain_at_once():
-    async with cluster(2, more='drain_timeout = "60s"\n') as c:
+    async with cluster(2, more='drain_timeout = "1h"\n') as c:
         # A paused peer can't take the slots over, and is missed only after half a second.
         c[0].pause()
         try:
             c[1].terminate()
-            await eventually(lambda: "node.leaving" in c[1].log, 5, "the drain began")
+            await eventually(lambda: "node.leaving" in c[1].log, what="the drain began")
             c[1].process.send_signal(signal.SIGINT)
-            assert await c[1].exit_code(within=2) == 130
+            with time_limit(2):
+                assert await c[1].exit_code() == 130
             assert "node.left" not in c[1].log
         finally:
             c[0].resume()
 
 
+@pytest.mark.has_timing
 async def test_a_drain_ends_within_its_time_limit():
     async with cluster(2, more='drain_timeout = "400ms"\n') as c:
         c[0].pause()
         try:
             c[1].terminate()
-            assert await c[1].exit_code(within=2) == 0
+            with time_limit(2):
+                assert await c[1].exit_code() == 0
             assert re.search(r"drain.timed_out.*slots_owned=[1-9]", c[1].log), c[1].log
         finally:
             c[0].resume()
 
 
+@pytest.mark.has_timing
 async def test_a_drain_without_anybody_to_hand_over_to_ends_at_once():
-    async with cluster(2, more='drain_timeout = "60s"\n') as c:
+    async with cluster(2, more='drain_timeout = "1h"\n') as c:
         for node in c:
             node.terminate()
-            assert await node.exit_code(within=5) == 0
+            with time_limit(5):
+                assert await node.exit_code() == 0
 
 
 async def test_a_drain_waits_for_who_died_a_moment_ago():
-    async with cluster(2, more='drain_timeout = "60s"\n') as c:
+    async with cluster(2, more='drain_timeout = "1h"\n') as c:
         await c[1].call("publish", channel="long:kept", data="kept")
         c[0].kill()
-        await c.gone(c[0], "long:kept", within=5)
+        await c.gone(c[0], "long:kept")
         c[1].terminate()
-        await eventually(lambda: "node.leaving" in c[1].log, 5, "the drain began")
+        await eventually(lambda: "node.leaving" in c[1].log, what="the drain began")
         await c[0].start()
-        assert await c[1].exit_code(within=15) == 0
+        assert await c[1].exit_code() == 0
         past = await c[0].call("history", channel="long:kept", limit=10)
         assert [pub["data"] for pub in past["publications"]] == ["kept"]

@@ -86,9 +86,9 @@ async def test_presence_shows_the_client_as_its_last_token_does() -> None:
             clients = [client for answer in answers for client in answer["presence"].values()]
             return [client["conn_info"] for client in clients] == [{"lives": 3600}] * 2
 
-        await eventually(shown, 10)
+        await eventually(shown)
         # Everybody knows her, so nobody was told that she joins again.
-        assert len(alice.events.seen("join")) == 2
+        assert len(await alice.events.count(2, "join")) == 2
         assert not alice.events.seen("leave")
 
 

@@ -6,7 +6,7 @@ import os
 import pty
 import termios
 
-from harness import API_KEY, Raw, cluster, eventually, token
+from harness import API_KEY, DEADLINE_S, Raw, cluster, eventually, token
 from harness.node import BINARY, clean_environment, orbweb
 
 
@@ -49,14 +49,14 @@ async def test_a_terminal_is_refreshed_and_comes_back_as_it_was() -> None:
             return text in shown
 
         try:
-            await eventually(lambda: shows(b"sorted by name"), 10, "the first screen")
+            await eventually(lambda: shows(b"sorted by name"), what="the first screen")
             assert b"all is well: one node serves alone" in shown, shown
-            await eventually(lambda: shows(b"n1 took over 16384 slots"), 10, "the latest events")
+            await eventually(lambda: shows(b"n1 took over 16384 slots"), what="the latest events")
             os.write(keyboard, b"s")
-            await eventually(lambda: shows(b"sorted by clients"), 5, "the other order")
+            await eventually(lambda: shows(b"sorted by clients"), what="the other order")
             os.write(keyboard, b"q")
-            assert await asyncio.wait_for(process.wait(), 10) == 0
-            await eventually(lambda: shows(b"\x1b[?1049l"), 5, "the screen from before")
+            assert await asyncio.wait_for(process.wait(), DEADLINE_S) == 0
+            await eventually(lambda: shows(b"\x1b[?1049l"), what="the screen from before")
             assert termios.tcgetattr(terminal) == before
         finally:
             if process.returncode is None:

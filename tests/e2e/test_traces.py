@@ -73,7 +73,7 @@ async def test_the_way_of_a_publication_is_one_trace_below_its_caller(path: str,
             def complete() -> bool:
                 return {"publish", "own", "copy", "deliver"} <= {span["name"] for span in it.of(TRACE)}
 
-            await eventually(complete, 10)
+            await eventually(complete)
         spans = {span["name"]: span for span in it.of(TRACE)}
         assert len(it.of(TRACE)) == 4 and len(it.spans) == 4, it.spans
         assert {name: span["node"] for name, span in spans.items()} == {
@@ -103,7 +103,7 @@ async def test_a_backend_that_decides_about_a_publication_gets_its_trace():
             await alice.publish("asked:a", 1)
             request, _ = await heard(backend)
             _, trace, span, _ = request.headers["traceparent"].split("-")
-            await eventually(lambda: any(it["spanId"] == span for it in it.of(trace)), 10)
+            await eventually(lambda: any(it["spanId"] == span for it in it.of(trace)))
             assert {span["name"] for span in it.of(trace)} >= {"publish", "deliver"}
     finally:
         await backend.stop()
@@ -123,7 +123,7 @@ async def test_a_publication_goes_on_with_the_trace_that_a_backend_names():
         ):
             await alice.subscribe("asked:a")
             await alice.publish("asked:a", 1)
-            await eventually(lambda: {"publish", "deliver"} <= {span["name"] for span in it.of(TRACE)}, 10)
+            await eventually(lambda: {"publish", "deliver"} <= {span["name"] for span in it.of(TRACE)})
             publish = next(span for span in it.of(TRACE) if span["name"] == "publish")
             assert publish["parentSpanId"] == CALLER
     finally:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from harness import eventually
+from harness import DEADLINE_S, eventually
 from harness.redis import redis_cluster
 
 import redis
@@ -10,9 +10,9 @@ import redis
 
 async def test_services_and_clients_of_redis_share_values_that_outlive_a_node() -> None:
     async with redis_cluster(3) as c:
-        client = redis.Redis("127.0.0.1", c[1].redis_port, socket_timeout=20)
-        await c[0].call("value_set", key="from the api", b64value="AP8=", ttl_ms=600_000)
-        assert client.get("from the api") == b"\0\xff" and 500 < client.ttl("from the api") <= 600
+        client = redis.Redis("127.0.0.1", c[1].redis_port, socket_timeout=DEADLINE_S)
+        await c[0].call("value_set", key="from the api", b64value="AP8=", ttl_ms=6_000_000)
+        assert client.get("from the api") == b"\0\xff" and 5000 < client.ttl("from the api") <= 6000
         client.set("from redis", "ä")
         assert await c[2].call("value_get", key="from redis") == {"found": True, "value": "ä"}
 
@@ -29,5 +29,5 @@ async def test_services_and_clients_of_redis_share_values_that_outlive_a_node() 
         assert await c[2].call("value_delete", key="lock", if_value=str(winner)) == {"done": True}
 
         await c[1].call("value_set", key="brief", value="", ttl_ms=50)
-        await eventually(lambda: not client.exists("brief"), 10, "the end of a value")
+        await eventually(lambda: not client.exists("brief"), what="the end of a value")
         assert await c[2].call("value_get", key="brief") == {"found": False}

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from harness import API_KEY, cluster, eventually
 from harness.node import orbweb
-from harness.workerman import PATIENCE_S, PORTS, App, Thrown, apps, frames, serialized
+from harness.workerman import PORTS, App, Thrown, apps, frames, serialized
 
 # Values whose bytes depend on their place in a frame, and others that are easy to get wrong.
 VALUES = r"""
@@ -32,7 +32,7 @@ VALUES = r"""
 
 
 async def until(check: Callable[[], bool], what: str) -> None:
-    await eventually(check, PATIENCE_S, what)
+    await eventually(check, what=what)
 
 
 async def listen(app: App, *channels: str) -> None:
@@ -280,7 +280,7 @@ async def test_operators_see_the_processes_and_a_leaving_node_keeps_their_last_j
             await app.run("for ($n = 0; $n < 20; $n++) Client::enqueue('q', $n); Client::publish('last', -1);")
             local.terminate()
             local.resume()
-            assert await local.exit_code(40) == 0
+            assert await local.exit_code() == 0
             assert list(tmp_path.iterdir()) == [] and "drain.connections_left" not in local.log
             await until(lambda: worker.told == [-1], "the event")
             await worker.run("Client::watch('q', fn ($job) => tell($job));")

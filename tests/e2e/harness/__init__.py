@@ -9,11 +9,14 @@ from .node import Node
 from .raw import Raw
 from .reads import Reads
 from .server_api import api, call
-from .settings import API_KEY, token
-from .waiting import Ended, eventually
+from .settings import API_KEY, RARE_PINGS, token
+from .timing import assert_timing, time_limit
+from .waiting import DEADLINE_S, Ended, eventually
 
 __all__ = [
     "API_KEY",
+    "DEADLINE_S",
+    "RARE_PINGS",
     "SDKS",
     "SILENCE_S",
     "Cable",
@@ -26,10 +29,12 @@ __all__ = [
     "Reads",
     "SdkError",
     "api",
+    "assert_timing",
     "call",
     "cluster",
     "connect",
     "eventually",
     "start_client",
+    "time_limit",
     "token",
 ]

@@ -59,7 +59,8 @@ class Backend:
         """The hooks for all events; `options` are those of single ones."""
         tables = []
         for event in EVENTS:
-            hook = {"name": event, "url": f"http://127.0.0.1:{self.port}/{event}", "timeout": "500ms"}
+            # The timeout for `connect` must be shorter than `client.auth_timeout`, 10 s.
+            hook = {"name": event, "url": f"http://127.0.0.1:{self.port}/{event}", "timeout": "9s"}
             hook |= options.get("every", {}) | options.get(event, {})
             tables.append("[[hooks]]\n" + "\n".join(f"{key} = {toml(value)}" for key, value in hook.items()))
         return "\n".join(tables)

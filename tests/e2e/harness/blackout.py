@@ -22,12 +22,14 @@ from .feed import Feed, resumed
 from .node import Node, orbweb
 from .server_api import api
 from .settings import token
+from .waiting import eventually
 
 CHANNELS = [f"long:{number}" for number in range(20)]
 # On no disk may the last write be older than this when all nodes are killed: `data_sync`, and the time of a write on a busy
 # machine.
 BEHIND_S_MAX = 1.0
-READY_S = 60.0
+# A round acknowledges at least so many publications, however long that takes.
+ACKNOWLEDGED_MIN = 50
 GONE = (cent.CentError, aiohttp.ClientError, TimeoutError)
 
 
@@ -96,6 +98,8 @@ def written(c: Cluster, node: Node) -> float:
 async def blackout(c: Cluster, load: Load, loaded_s: float) -> tuple[float, float]:
     """Kills all nodes amid the load. Returns when, and when the last disk was written before that."""
     publishing = [asyncio.ensure_future(load.publish(node)) for node in c for _ in range(3)]
+    goal = len(load.acknowledged) + ACKNOWLEDGED_MIN
+    await eventually(lambda: len(load.acknowledged) > goal, what="the load flows")
     await asyncio.sleep(loaded_s)
     begins = [await born(node) for node in c]
     ended = time.monotonic()
@@ -107,15 +111,13 @@ async def blackout(c: Cluster, load: Load, loaded_s: float) -> tuple[float, floa
     return ended, min(begin + written(c, node) for begin, node in zip(begins, c, strict=True))
 
 
-async def back(c: Cluster, load: Load, ended: float, safe: float) -> Blackout:
+async def back(c: Cluster, load: Load, safe: float) -> Blackout:
     """Starts all nodes again, and counts the publications that are lost. Those acknowledged before `safe` must be there."""
     began = time.monotonic()
     for node in c:
         node.launch()
-    await asyncio.gather(*(node.ready(READY_S) for node in c))
+    await asyncio.gather(*(node.ready() for node in c))
     result = Blackout(acknowledged=len(load.acknowledged), back_s=time.monotonic() - began)
-    result.behind_s = max(ended - safe, 0.0)
-    safe = max(safe, ended - BEHIND_S_MAX)
     found = await held(c[0])
     for at, channel, data in load.acknowledged:
         if data not in found[channel]:
@@ -145,9 +147,11 @@ async def rounds(
     lose_disk: bool = False,
     client: Callable[[Cluster, str], Awaitable[Any]] | None = None,
     say: Callable[[str], Any] = print,
+    behind_s_max: float = BEHIND_S_MAX,
 ) -> list[Blackout]:
     """Blackouts one after the other. `client(c, token)` connects a client of an SDK, which must resume each time. With
-    `sync="0s"`, everything that was acknowledged must be there."""
+    `sync="0s"`, everything that was acknowledged must be there. Otherwise, everything that is older than the last write
+    or than `behind_s_max`."""
     results = []
     args = ("--set", f"copies={copies}", "--set", f"data_sync={sync}")
     async with with_disks(3, *args) as c, contextlib.AsyncExitStack() as stack:
@@ -165,7 +169,8 @@ async def rounds(
             safe = math.inf if sync == "0s" else safe
             if lose_disk:
                 shutil.rmtree(c.folder / c[at % len(c)].name)
-            results.append(await back(c, load, ended, safe))
+            results.append(await back(c, load, max(safe, ended - behind_s_max)))
+            results[-1].behind_s = max(ended - safe, 0.0)
             if client:
                 await resumed(alice, "#alice")
             say(f"round {at + 1}: {results[-1]}")

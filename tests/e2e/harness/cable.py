@@ -6,6 +6,8 @@ and lose their connection as they would outside."""
 import asyncio
 import contextlib
 
+from .node import free_port
+
 
 class Cable:
     """Relays each new connection to the first of its nodes that accepts it, taking turns."""
@@ -16,12 +18,12 @@ class Cable:
         self.node = None
         self._turn = 0
         self._server = None
-        self._port = 0
+        # Not one that the system hands out: a connection could take that while the cable is cut.
+        self._port = free_port()
         self._writers = set()
 
     async def __aenter__(self):
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        self._port = self._server.sockets[0].getsockname()[1]
+        await self.mend()
         return self
 
     async def __aexit__(self, *_):

@@ -8,7 +8,7 @@ import tempfile
 import time
 
 from .node import Node, orbweb
-from .waiting import POLL_S, eventually
+from .waiting import DEADLINE_S, POLL_S, eventually
 
 SLOTS = 16384
 # Nodes take at least so many seconds to notice a node by its silence alone.
@@ -67,7 +67,7 @@ class Cluster:
     def named(self, name):
         return next(node for node in self.nodes if node.name == name and node.running)
 
-    async def settled(self, within=15.0):
+    async def settled(self, within=DEADLINE_S):
         """Every running node sees exactly the running nodes, their views are equal, and all slots
         have one owner."""
         names = sorted(node.name for node in self.running)
@@ -89,7 +89,7 @@ class Cluster:
         await eventually(agreed, within, "the cluster settled")
         return self
 
-    async def whole(self, within=75.0):
+    async def whole(self, within=2 * DEADLINE_S):
         """Every node runs, is ready, serves with all copies, has the copies of all its slots, and agrees with
         the others on who owns what. A node that was paused again and again is let in late; `within` allows
         for the longest delay."""
@@ -129,9 +129,9 @@ class Cluster:
             assert up == [len(up) - 1] * len(up), f"lifelines: {up}"
             return True
 
-        await eventually(all_lined, 10, "lifelines between all")
+        await eventually(all_lined, what="lifelines between all")
 
-    async def gone(self, node, key, within=1.5, poll=POLL_S):
+    async def gone(self, node, key, within=DEADLINE_S, poll=POLL_S):
         """Waits until no other running node has `node` in its view, so that none takes it for the owner of a
         key that it owned. Returns the seconds that this took. (`/api/status` would ask the dead node.)"""
         began = time.monotonic()

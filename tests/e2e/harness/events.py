@@ -2,6 +2,8 @@
 
 import asyncio
 
+from .waiting import DEADLINE_S
+
 
 class Events:
     """A log of events (dictionaries with a `kind`) that tests take from and wait on."""
@@ -26,7 +28,7 @@ class Events:
         """All events of a kind so far, taken or not."""
         return [event for event in self.log if self._fits(event, kind, match)]
 
-    async def next(self, kind, within=5.0, **match):
+    async def next(self, kind, within=DEADLINE_S, **match):
         """Takes the first event of a kind that fits and wasn't taken, or waits for it."""
         try:
             async with asyncio.timeout(within):
@@ -43,7 +45,7 @@ class Events:
                 f"no {kind} {match or ''} within {within} s; the last events were:\n  {tail}"
             ) from None
 
-    async def count(self, number, kind, within=10.0, **match):
+    async def count(self, number, kind, within=DEADLINE_S, **match):
         """Waits for `number` events of a kind in all, and returns them."""
         try:
             async with asyncio.timeout(within):

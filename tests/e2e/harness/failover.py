@@ -9,10 +9,10 @@ import time
 from .cluster import cluster
 from .faults import ROLES, Faults, schedule
 from .figures import percentiles, table
-from .recorder import ACKNOWLEDGED, CUT, REFUSED, UNANSWERED, Recorder
+from .recorder import CUT, REFUSED, UNANSWERED, Recorder
 from .traffic import Traffic
+from .waiting import DEADLINE_S
 
-CAUGHT_UP_S = 20.0
 # Streams must keep everything: `long:` holds 20,000 publications.
 CHANNELS_MIN = 12
 CHANNEL_PUBLICATIONS_MAX = 12_000
@@ -115,7 +115,11 @@ class Report:
         return self.recorder.count(CUT)
 
     def problems(self):
-        """Everything that broke a promise, in words. Pauses can reorder and repeat."""
+        """Everything that broke a promise, in words."""
+        return self.violations() + self.slow_failovers()
+
+    def violations(self):
+        """The problems that don't depend on speed. Pauses can reorder and repeat."""
         promised = {
             "acknowledged and lost": sorted(map(self.recorder.name, self.lost)),
             "positions lost": self.gaps,
@@ -124,10 +128,9 @@ class Report:
         if self.plan.pauses == 0:
             promised["out of order"] = self.out_of_order
             promised["received twice"] = self.duplicates()
-        found = [f"{len(found)} {what}: {found[:5]}" for what, found in promised.items() if found]
-        return found + self._slow()
+        return [f"{len(found)} {what}: {found[:5]}" for what, found in promised.items() if found]
 
-    def _slow(self):
+    def slow_failovers(self):
         """The failovers of each role that took longer than promised, in words."""
         if self.plan.nodes < 3:
             return []
@@ -222,9 +225,9 @@ async def failover(plan, say=print):
         )
         async with traffic:
             await Faults(c, traffic, say, plan.rest).carry_out(faults)
-            await recorder.reaches(plan.publications, 30 + plan.publications / plan.rate * 3)
+            await recorder.reaches(plan.publications, DEADLINE_S + plan.publications / plan.rate * 10)
             await traffic.stop()
-            lacking = await traffic.arrived(CAUGHT_UP_S)
+            lacking = await traffic.arrived()
     seconds = time.monotonic() - began
     report = Report(plan, seconds, faults, recorder, lacking)
     say(report.table())

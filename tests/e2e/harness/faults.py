@@ -7,10 +7,10 @@ import random
 
 from .keeper import Keeper
 from .recorder import Resumption
+from .waiting import DEADLINE_S
 
 ROLES = ("owner", "follower", "gateway")
 PROBE_S = 0.02
-RESUMED_S = 20.0
 PAUSE_S_MIN = 0.1
 # The share of killed nodes that start again before any node can have noticed.
 AT_ONCE = 0.25
@@ -88,7 +88,7 @@ class Probe:
         flows = Resumption(self.listeners, [self.channel])
         task = asyncio.ensure_future(self._publish(line))
         self._stack.push_async_callback(self._stop, task)
-        await flows.worst(RESUMED_S)
+        await flows.worst(DEADLINE_S)
         return self
 
     async def __aexit__(self, *_):
@@ -103,7 +103,7 @@ class Probe:
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
-        await self._publisher.all_answered(RESUMED_S)
+        await self._publisher.all_answered(DEADLINE_S)
 
 
 class Faults:
@@ -133,7 +133,7 @@ class Faults:
             victim.kill()
             if fault.at_once:
                 victim.launch()
-            fault.resumed_s = await resumption.worst(RESUMED_S)
+            fault.resumed_s = await resumption.worst(DEADLINE_S)
         if not fault.at_once:
             victim.launch()
 

@@ -2,8 +2,6 @@
 
 from cent import PublishRequest
 
-RESUMED_S = 15.0
-
 
 class Feed:
     """Publishes 0, 1, 2, … to channels; each publication has to be acknowledged."""
@@ -20,9 +18,7 @@ class Feed:
     async def reached(self, client):
         """Waits until a client has the last publication of each channel."""
         for channel in self._channels:
-            await client.events.next(
-                "publication", RESUMED_S, channel=channel, data=self.sent - 1
-            )
+            await client.events.next("publication", channel=channel, data=self.sent - 1)
 
     async def reached_exactly(self, client):
         """Checks that all publications came, once and in order, and that no position was lost."""
@@ -43,6 +39,4 @@ def is_new_epoch(subscribed):
 async def resumed(client, *channels):
     """Waits until a client that was cut off is subscribed again, with its positions."""
     for channel in channels:
-        await client.events.next(
-            "subscribed", RESUMED_S, channel=channel, was_recovering=True, recovered=True
-        )
+        await client.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)

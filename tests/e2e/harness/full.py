@@ -18,7 +18,6 @@ TEXT = "x" * 65_000
 AT_ONCE = 8
 # Commands in a second, below what a connection may send, lest it is parted with.
 RATE = 900
-ANSWER_S = 15
 LOOK_S = 0.1
 # For each publication.
 COMMANDS = 3
@@ -66,7 +65,7 @@ class Filler:
             await self._raw.send({"id": number, method: request})
         done: list[dict] = []
         while len(done) < len(channels):
-            answer = await self._raw.receive(ANSWER_S)
+            answer = await self._raw.receive()
             # Its own publications come back, too.
             if "id" in answer:
                 done.append(answer)

@@ -10,9 +10,9 @@ from typing import Self
 
 from .cluster import Cluster, cluster
 from .node import free_port
+from .waiting import DEADLINE_S
 
 SECRET = "s3cret"
-PATIENCE_S = 20
 
 # Commands and events.
 SEND_TO_ONE, SEND_TO_UID, SEND_TO_GROUP = 5, 14, 22
@@ -116,7 +116,7 @@ class Worker:
         hello = {"event": "worker_connect", "secret_key": SECRET}
         writer.write(json.dumps(hello).encode() + b"\n")
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(DEADLINE_S):
                 addresses: list[str] = []
                 while len(addresses) < (1 if beside else gateways):
                     addresses = json.loads(await reader.readline())["addresses"]
@@ -159,7 +159,7 @@ class Worker:
         reader, writer = await asyncio.open_connection(*self.gateways[0].get_extra_info("peername"))
         writer.write(frame(CALLER, body=json.dumps({"secret_key": SECRET})))
         answer = b""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(DEADLINE_S):
             while answer != b"i:%d;" % members:
                 writer.write(frame(COUNT, ext=group))
                 answer = await reader.readexactly(int.from_bytes(await reader.readexactly(4)))

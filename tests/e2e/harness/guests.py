@@ -9,6 +9,7 @@ import os
 from typing import Self
 
 from .node import Node
+from .waiting import DEADLINE_S
 
 HANDSHAKE = (
     "GET /connection/websocket{query} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\n{headers}"
@@ -105,7 +106,7 @@ class Guests:
         self,
         node: Node,
         token: str,
-        within: float = 10.0,
+        within: float = DEADLINE_S,
         headers: tuple[str, ...] = ("Connection: Upgrade",),
     ) -> Answer | None:
         """Connects one more guest as the token's user. Returns the answer to its handshake, or nothing if
@@ -126,7 +127,7 @@ class Guests:
         return None
 
     async def flock(
-        self, node: Node, tokens: list[str], at_once: int = 50, within: float = 10.0
+        self, node: Node, tokens: list[str], at_once: int = 50, within: float = DEADLINE_S
     ) -> list[Answer | None]:
         """Connects all of these, `at_once` at the same time. Returns their answers."""
         answers: list[Answer | None] = []

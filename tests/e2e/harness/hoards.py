@@ -16,7 +16,7 @@ from .bulk import Bulk
 from .guests import HANDSHAKE
 from .node import Node
 from .settings import token
-from .waiting import eventually
+from .waiting import DEADLINE_S, eventually
 
 TEXT, TEXT_BEGINS = 0x81, 0x01
 # The payload of such a frame is packed.
@@ -26,7 +26,6 @@ MESSAGE_BYTES = 256 * 1024
 HEAD_BYTES = 200 * 1024
 # So many clients connect at the same time.
 AT_ONCE = 50
-ANSWER_S = 10.0
 # How long a backend leaves its node without an answer.
 SLOW_S = 4
 
@@ -112,7 +111,7 @@ class Hoarder:
 
     async def answer(self, number: int) -> dict[str, Any]:
         """The answer to a command. Others are dropped, and pings are answered."""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 kind, payload = await self.next()
                 if kind == 8:
@@ -291,7 +290,7 @@ class Witness:
 
     async def __aenter__(self) -> Self:
         # After a crowd has come, the node may ask others to come a few seconds later.
-        self.client = await eventually(lambda: Hoarder.dial(self.node, -1), 15, "the node takes clients again")
+        self.client = await eventually(lambda: Hoarder.dial(self.node, -1), what="the node takes clients again")
         await self.client.connect()
         self._task = asyncio.create_task(self._ask())
         return self

@@ -11,9 +11,9 @@ import pathlib
 
 from .errors import SdkError
 from .events import Events
+from .waiting import DEADLINE_S, SDK_TIMEOUT_S
 
 MODULES = pathlib.Path(os.environ.get("ORBWEB_E2E_JS", "target/e2e/js")).resolve()
-ANSWER_S = 10.0
 
 
 class JsClient:
@@ -42,6 +42,7 @@ class JsClient:
             "token": token,
             "tokens": list(tokens or []),
             "data": data,
+            "timeout": SDK_TIMEOUT_S * 1000,
         }
         self._ids = itertools.count(1)
         self._waiting = {}
@@ -106,7 +107,7 @@ class JsClient:
         answer = self._waiting[number] = asyncio.get_running_loop().create_future()
         line = json.dumps({"id": number, "do": verb, **arguments})
         self._process.stdin.write(line.encode() + b"\n")
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             return await answer
 
     async def _read(self):

@@ -12,6 +12,7 @@ import websockets
 from .raw import Raw
 from .recorder import ACKNOWLEDGED, CUT, REFUSED
 from .settings import token
+from .waiting import DEADLINE_S
 
 RETRY_S = 0.05
 DIAL_S = 5.0
@@ -50,13 +51,13 @@ class Keeper:
     async def __aexit__(self, *_):
         await self.close()
 
-    async def start(self, within=10.0):
+    async def start(self, within=DEADLINE_S):
         """Connects to the first of its nodes and subscribes to all its channels."""
         self._task = asyncio.ensure_future(self._run())
         await self.subscribed(within)
         return self
 
-    async def subscribed(self, within=10.0):
+    async def subscribed(self, within=DEADLINE_S):
         async with asyncio.timeout(within):
             await self._all_subscribed.wait()
 
@@ -86,7 +87,7 @@ class Keeper:
                 await self._raw.send(*commands)
         return sent
 
-    async def publish_until_acknowledged(self, line, within=20.0):
+    async def publish_until_acknowledged(self, line, within=DEADLINE_S):
         """Publishes new numbers of a line until one is acknowledged, and returns that one."""
         async with asyncio.timeout(within):
             while True:

@@ -4,6 +4,7 @@ import asyncio
 
 from .clients import connect
 from .settings import token
+from .waiting import DEADLINE_S
 
 
 class Load:
@@ -47,7 +48,7 @@ class Load:
                 self.failed.append((channel, number, repr(error)))
             await asyncio.sleep(self.pause)
 
-    async def flows(self, number=3, within=10.0):
+    async def flows(self, number=3, within=DEADLINE_S):
         """Waits until every channel got `number` more publications through."""
         goal = {channel: sent + number for channel, sent in self.sent.items()}
         async with asyncio.timeout(within):
@@ -61,7 +62,7 @@ class Load:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def arrived(self, name, channel, within=10.0):
+    async def arrived(self, name, channel, within=DEADLINE_S):
         """The payloads that a listener got in a channel, once everything that was acknowledged is there."""
         sent = self.sent[channel]
         events = self.listeners[name].events

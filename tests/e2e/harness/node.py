@@ -12,14 +12,17 @@ import subprocess
 import aiohttp
 
 from . import settings
-from .waiting import POLL_S, Ended, eventually
+from .waiting import DEADLINE_S, POLL_S, Ended, eventually
 
 BINARY = pathlib.Path(os.environ.get("ORBWEB_BINARY", "target/debug/orbweb")).resolve()
-START_S = 10.0
 # Error codes after which a publish may be tried again.
 TEMPORARY = (100, 111)
 # Below those that Linux hands out, so that no connection or listener gets a port before the node that it is meant for.
-PORTS = range(12_000, 32_768)
+ALL_PORTS = range(12_000, 32_768)
+# Each worker of pytest-xdist ("gw0", "gw1", …) has its own ports: a port is unbound until its node starts, and
+# between two starts.
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+PORTS = ALL_PORTS[WORKER :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
 _given_ports = set()
 
 
@@ -41,7 +44,7 @@ def free_port(host="127.0.0.1"):
             return port
 
 
-def orbweb(*arguments, within=10.0, env=None, check=True):
+def orbweb(*arguments, within=DEADLINE_S, env=None, check=True):
     """Runs a command of the binary to its end and returns it."""
     done = subprocess.run(
         [str(BINARY), *arguments],
@@ -130,7 +133,7 @@ class Node:
 
     async def says(self, *words):
         """Waits until the log has these words. A node answers before it writes its log."""
-        await eventually(lambda: all(word in self.log for word in words), 5, f"the log has {words}")
+        await eventually(lambda: all(word in self.log for word in words), what=f"the log has {words}")
 
     @property
     def pid(self):
@@ -180,13 +183,13 @@ class Node:
         self._taken = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         self._taken.bind((self.host, self.mesh_port))
 
-    async def start(self, within=START_S):
+    async def start(self, within=DEADLINE_S):
         """Starts the process and waits until it is ready to serve."""
         self.launch()
         await self.ready(within)
         return self
 
-    async def ready(self, within=START_S, poll=POLL_S):
+    async def ready(self, within=DEADLINE_S, poll=POLL_S):
         async def answers():
             if not self.running:
                 raise Ended(f"{self} exited with {self.process.returncode}:\n{self.log}")
@@ -211,7 +214,7 @@ class Node:
     def resume(self):
         self.process.send_signal(signal.SIGCONT)
 
-    async def exit_code(self, within=15.0):
+    async def exit_code(self, within=DEADLINE_S):
         """Waits for the end of the process."""
         try:
             return await asyncio.to_thread(self.process.wait, within)
@@ -222,7 +225,7 @@ class Node:
 
     async def get_status_code(self, path, **headers):
         async with aiohttp.ClientSession() as session:
-            timeout = aiohttp.ClientTimeout(total=2)
+            timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
             async with session.get(self.http + path, headers=headers, timeout=timeout) as answer:
                 await answer.read()
                 return answer.status
@@ -230,7 +233,7 @@ class Node:
     async def get(self, path, **params):
         """The result of a lookup of the server API."""
         async with aiohttp.ClientSession(headers={"X-API-Key": settings.API_KEY}) as session:
-            timeout = aiohttp.ClientTimeout(total=2)
+            timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
             async with session.get(self.http + path, params=params, timeout=timeout) as answer:
                 assert answer.status == 200, f"{path}: {answer.status} {await answer.text()}"
                 return (await answer.json())["result"]
@@ -238,7 +241,7 @@ class Node:
     async def post(self, method, /, **body):
         """The answer of the server API to a call: a result or an error."""
         async with aiohttp.ClientSession(headers={"X-API-Key": settings.API_KEY}) as session:
-            timeout = aiohttp.ClientTimeout(total=10)
+            timeout = aiohttp.ClientTimeout(total=DEADLINE_S)
             url = f"{self.http}/api/{method}"
             async with session.post(url, json=body, timeout=timeout) as answer:
                 assert answer.status == 200, f"{url}: {answer.status} {await answer.text()}"
@@ -250,7 +253,7 @@ class Node:
         assert "error" not in answer, answer
         return answer["result"]
 
-    async def publish_until_acknowledged(self, channel, data, within=15.0):
+    async def publish_until_acknowledged(self, channel, data, within=DEADLINE_S):
         """The result of one publication. Tries again as long as the error is a temporary one. All tries have
         the same idempotency key, so it is published once."""
         key = secrets.token_hex(8)

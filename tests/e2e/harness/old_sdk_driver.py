@@ -56,6 +56,7 @@ async def main(protocol: str, url: str, token: str, *channels: str) -> None:
         events=Connection(),
         token=token,
         use_protobuf=protocol == "protobuf",
+        timeout=30,
         min_reconnect_delay=0.05,
         max_reconnect_delay=0.5,
     )

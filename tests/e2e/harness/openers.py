@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 
 from .guests import HANDSHAKE
 from .proxies import HOST, Proxy
+from .waiting import DEADLINE_S
 
 # SDKs wait as long before their second try.
 PAUSE_S = (0.2, 0.7)
@@ -29,11 +30,12 @@ class Openers:
         self._trust = ssl.create_default_context(cafile=proxy.authority)
         self._places = asyncio.Semaphore(HANDSHAKES_AT_ONCE)
         self._changed = asyncio.Event()
+        self._random = random.Random(proxy.name)
 
     def __str__(self) -> str:
         return f"{self._proxy.name}: {self._inside} of {self.size} clients are in"
 
-    async def all_come(self, within: float) -> float:
+    async def all_come(self, within: float = DEADLINE_S) -> float:
         """Waits until every client has a new WebSocket, and returns the seconds that this took."""
         began, wanted = time.monotonic(), self.arrivals + self.size
         with contextlib.suppress(TimeoutError):
@@ -49,7 +51,7 @@ class Openers:
         while True:
             with contextlib.suppress(OSError, EOFError, TimeoutError):
                 await self._visit()
-            await asyncio.sleep(random.uniform(*PAUSE_S))
+            await asyncio.sleep(self._random.uniform(*PAUSE_S))
 
     async def _visit(self) -> None:
         async with self._places, asyncio.timeout(PATIENCE_S):
@@ -84,7 +86,7 @@ async def openers(proxy: Proxy, size: int) -> AsyncIterator[Openers]:
     clients = Openers(proxy, size)
     tasks = [asyncio.create_task(clients.stay()) for _ in range(size)]
     try:
-        await clients.all_come(60)
+        await clients.all_come()
         yield clients
     finally:
         for task in tasks:

@@ -12,7 +12,8 @@ import websockets
 from websockets.typing import Origin
 
 from .cluster import Cluster
-from .gatewayworker import PATIENCE_S, SECRET
+from .gatewayworker import SECRET
+from .waiting import DEADLINE_S
 
 PHP = pathlib.Path(__file__).parent.parent / "php"
 Socket = websockets.ClientConnection
@@ -31,7 +32,7 @@ class Php:
 
     async def next(self) -> Json:
         """The next line; `None` at the end."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(DEADLINE_S):
             line = await self.process.stdout.readline()
         return json.loads(line) if line else None
 
@@ -88,11 +89,12 @@ async def told_of(process: Php, c: Cluster) -> None:
 
 def browser(node: Gateway, query: str = "", origin: str | None = None) -> websockets.connect:
     url = f"ws://127.0.0.1:{node.php_clients}/{query}"
-    return websockets.connect(url, max_size=1 << 24, origin=Origin(origin) if origin else None)
+    page = Origin(origin) if origin else None
+    return websockets.connect(url, max_size=1 << 24, origin=page, open_timeout=DEADLINE_S)
 
 
 async def heard(socket: Socket) -> Json:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(DEADLINE_S):
         return await socket.recv()
 
 

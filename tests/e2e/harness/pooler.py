@@ -38,7 +38,7 @@ async def pooled(server: Postgres, mode: str) -> AsyncIterator[str]:
         folder, port = pathlib.Path(name), free_port()
         process = launch(folder, port, server, mode)
         try:
-            await eventually(lambda: "process up" in (folder / "log").read_text(), 10, "PgBouncer listens")
+            await eventually(lambda: "process up" in (folder / "log").read_text(), what="PgBouncer listens")
             yield f"postgres://{USER}@{HOST}:{port}/{DATABASE}"
         finally:
             process.kill()

@@ -71,7 +71,7 @@ class Postgres:
 
     async def start(self) -> None:
         self.launch()
-        await eventually(self._answers, 20, "PostgreSQL answers")
+        await eventually(self._answers, what="PostgreSQL answers")
 
     def _answers(self) -> bool:
         assert self.process

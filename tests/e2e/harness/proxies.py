@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from .cluster import Cluster
 from .node import free_port
 from .programs import program
-from .waiting import Ended, eventually
+from .waiting import DEADLINE_S, Ended, eventually
 
 EXAMPLES = pathlib.Path(__file__).parents[3] / "docs" / "proxies"
 HOST = "127.0.0.1"
@@ -183,11 +183,11 @@ async def proxied(name: str, nodes: Cluster, more: dict[str, str] | None = None)
         return True
 
     try:
-        await eventually(listens, 10, f"{name} listens")
+        await eventually(listens, what=f"{name} listens")
         yield proxy
     except BaseException:
         print(f"--- {name}\n{proxy.log_path.read_text(errors='replace')[-4000:]}")
         raise
     finally:
         process.terminate()
-        await asyncio.to_thread(process.wait, 10)
+        await asyncio.to_thread(process.wait, DEADLINE_S)

@@ -8,9 +8,7 @@ from centrifuge import exceptions
 
 from .errors import SdkError
 from .events import Events
-
-# Longer than a client may have to wait while a slot has no owner.
-ANSWER_S = 10.0
+from .waiting import SDK_TIMEOUT_S
 
 
 def outgoing(payload):
@@ -142,6 +140,7 @@ class PythonClient:
             data=data and self._outgoing(data),
             use_protobuf=protobuf,
             proxy=None,
+            timeout=SDK_TIMEOUT_S,
             min_reconnect_delay=0.05,
             max_reconnect_delay=0.5,
         )
@@ -167,7 +166,7 @@ class PythonClient:
         )
         await sub.subscribe()
         answers = [
-            asyncio.ensure_future(self.events.next(kind, ANSWER_S, channel=channel))
+            asyncio.ensure_future(self.events.next(kind, channel=channel))
             for kind in ("subscribed", "unsubscribed")
         ]
         done, others = await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)

@@ -6,6 +6,8 @@ import json
 import websockets
 from websockets.asyncio.client import connect as dial
 
+from .waiting import DEADLINE_S
+
 
 class Raw:
     """One WebSocket that speaks the protocol by hand."""
@@ -18,6 +20,7 @@ class Raw:
     @classmethod
     async def dial(cls, url, **options):
         options.setdefault("proxy", None)
+        options.setdefault("open_timeout", DEADLINE_S)
         options.setdefault("compression", None)
         options.setdefault("ping_interval", None)
         options.setdefault("max_size", 8 * 1024 * 1024)
@@ -33,7 +36,7 @@ class Raw:
         """One frame with these commands."""
         await self.socket.send("\n".join(json.dumps(command) for command in commands))
 
-    async def receive(self, within=5.0):
+    async def receive(self, within=DEADLINE_S):
         """The next JSON object; several may share a frame. Answers pings."""
         async with asyncio.timeout(within):
             while True:
@@ -58,7 +61,7 @@ class Raw:
             except websockets.ConnectionClosed:
                 return
 
-    async def call(self, within=5.0, **command):
+    async def call(self, within=DEADLINE_S, **command):
         """Sends one command and returns its reply; pushes in between are dropped."""
         self._id += 1
         await self.send({"id": self._id, **command})
@@ -71,7 +74,7 @@ class Raw:
         assert "error" not in reply, reply
         return reply["connect"]
 
-    async def close_code(self, within=5.0):
+    async def close_code(self, within=DEADLINE_S):
         """Reads until the other side closes, and returns its code."""
         try:
             async with asyncio.timeout(within):

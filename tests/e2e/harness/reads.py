@@ -9,10 +9,9 @@ import time
 import aiohttp
 
 from .settings import API_KEY
+from .waiting import DEADLINE_S
 
 PAUSE_S = 0.02
-# Longer than a read waits for an owner before it is refused.
-ANSWER_S = 10.0
 
 
 @dataclasses.dataclass
@@ -37,7 +36,7 @@ class Reads:
         self._session = aiohttp.ClientSession(
             headers={"X-API-Key": API_KEY},
             connector=aiohttp.TCPConnector(limit=0),
-            timeout=aiohttp.ClientTimeout(total=ANSWER_S),
+            timeout=aiohttp.ClientTimeout(total=DEADLINE_S),
         )
         self._task = asyncio.ensure_future(self._run())
         return self
@@ -48,7 +47,7 @@ class Reads:
         await asyncio.gather(self._task, *self._asking, return_exceptions=True)
         await self._session.close()
 
-    async def more(self, number=20, within=10.0):
+    async def more(self, number=20, within=DEADLINE_S):
         """Waits until so many more questions were asked."""
         goal = len(self.all) + number
         async with asyncio.timeout(within):

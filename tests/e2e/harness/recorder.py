@@ -10,6 +10,8 @@ import collections
 import math
 import time
 
+from .waiting import DEADLINE_S
+
 UNANSWERED, ACKNOWLEDGED, REFUSED, CUT = range(4)
 # Longer than a publish is under way to a running server, plus the server's close on the way back, until an
 # SDK on a busy machine tells of it. A draining node may have accepted a publish that it can't answer. It
@@ -229,7 +231,7 @@ class Recorder:
         if self._goal is not None and self.acknowledged >= self._goal:
             self._reached.set()
 
-    async def reaches(self, goal, within):
+    async def reaches(self, goal, within=DEADLINE_S):
         """Waits until so many publications are acknowledged."""
         self._goal = goal
         self._reached.clear()
@@ -248,7 +250,7 @@ class Recorder:
             if line.acknowledged(number)
         ]
 
-    def taken_unanswered(self):
+    def taken_unanswered(self, under_way_s=UNDER_WAY_S):
         """Publications that reached a server which gave no answer before it ended the connection, with the
         proof. Either some client has the publication, or something that was sent later was answered. Or it
         was sent so long before the end that it can't have crossed the server's close on its way. A client
@@ -259,7 +261,7 @@ class Recorder:
                 found[number, item] = "somebody has it"
             elif overtaken:
                 found[number, item] = "something behind it was answered"
-            elif waited > UNDER_WAY_S:
+            elif waited > under_way_s:
                 found[number, item] = f"it waited {waited:.3f} s"
         return found
 

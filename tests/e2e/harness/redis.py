@@ -11,11 +11,9 @@ from typing import Any, Self
 from .cluster import Cluster, cluster
 from .node import Node, free_port
 from .programs import program
-from .waiting import eventually
+from .waiting import DEADLINE_S, eventually
 
 Word = bytes | str | int | float
-# No answer takes longer, even on a busy machine.
-ANSWER_S = 30.0
 
 
 @dataclass(frozen=True)
@@ -66,12 +64,12 @@ class RedisClient:
         return (await self.frames(1))[0].value
 
     async def frames(self, count: int) -> list[RespFrame]:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             return [await self._frame() for _ in range(count)]
 
     async def rest(self) -> bytes:
         """All that comes until the server closes the connection."""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             return await self.reader.read()
 
     async def _frame(self) -> RespFrame:
@@ -101,7 +99,7 @@ async def answers(port: int) -> None:
         with contextlib.closing(await RedisClient.connect(port)) as client:
             return await client("PING") in ("PONG", RedisError("NOAUTH Authentication required."))
 
-    await eventually(serves, 20, f"port {port} serves")
+    await eventually(serves, what=f"port {port} serves")
 
 
 def open_redis(node: Node) -> Node:
@@ -114,7 +112,7 @@ def open_redis(node: Node) -> Node:
 async def start_all(nodes: Cluster) -> None:
     for node in nodes:
         node.launch()
-    await asyncio.gather(*(node.ready(30) for node in nodes))
+    await asyncio.gather(*(node.ready() for node in nodes))
 
     async def is_whole() -> bool:
         members = list((await nodes[0].members()).values())
@@ -123,7 +121,7 @@ async def start_all(nodes: Cluster) -> None:
         return len(members) == len(nodes) and len({it["view_hash"] for it in members}) == 1 and all_serve and not is_busy
 
     if len(nodes) > 1:
-        await eventually(is_whole, 60)
+        await eventually(is_whole)
     await asyncio.gather(*(answers(node.redis_port) for node in nodes))
 
 

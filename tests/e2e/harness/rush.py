@@ -136,6 +136,7 @@ async def rush_to(node: Node, tokens: list[str]) -> dict[str, Any]:
 def main() -> None:
     host, port = sys.argv[1:]
     stand_back()
+    random.seed(1)
     print(json.dumps(rush((host, int(port)), json.load(sys.stdin))))
 
 

@@ -5,11 +5,12 @@ import cent
 
 from .errors import SdkError
 from .settings import API_KEY
+from .waiting import DEADLINE_S
 
 
 def api(node, key=API_KEY):
     """An async context: the server API of a node."""
-    return cent.AsyncClient(f"{node.http}/api", key)
+    return cent.AsyncClient(f"{node.http}/api", key, timeout=DEADLINE_S)
 
 
 async def call(node, method, **body):

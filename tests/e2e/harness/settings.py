@@ -6,6 +6,8 @@ import jwt
 
 API_KEY = "k-e2e-7f3a9c52d1"
 TOKEN_SECRET = "t-e2e-0123456789abcdef0123456789abcdef"
+# For nodes whose clients answer no pings: by default, a node closes them after 33 s.
+RARE_PINGS = ("--set", "client.ping_interval=10m")
 
 CONFIG = """
 {more}

@@ -13,6 +13,7 @@ from .clients import SdkError, connect
 from .keeper import Keeper
 from .recorder import ACKNOWLEDGED, CUT, REFUSED
 from .settings import token
+from .waiting import DEADLINE_S
 
 # Light publishers send this often what is due. They leave out a line that has `LINE_PENDING_MAX` publications
 # under way.
@@ -21,8 +22,8 @@ LINE_PENDING_MAX = 8
 # SDK publishers wait for each answer, and then for a pause: this one, if they are told no other.
 SDK_PAUSE_S = 0.05
 SDK_CHANNELS = 3
-# Longer than any answer may take.
-ANSWER_S = 12.0
+# How long a subscriber may still get a publication after it has got a later one of the same channel.
+STRAGGLERS_S = 5.0
 # The codes of the JavaScript SDK if the connection ended before the answer: transport closed, client
 # disconnected or closed, write failed, connection closed.
 JS_CUT = {2, 3, 4, 10, 11}
@@ -127,12 +128,12 @@ class Traffic:
     async def stop(self):
         """Ends the publishing. Waits until each publication has its answer, if there is one."""
         self._publishing = False
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             await asyncio.gather(*self._tasks)
         self._tasks = []
-        await asyncio.gather(*(keeper.all_answered(ANSWER_S) for keeper in self.keepers))
+        await asyncio.gather(*(keeper.all_answered(DEADLINE_S) for keeper in self.keepers))
 
-    async def arrived(self, within):
+    async def arrived(self, within=DEADLINE_S):
         """Waits until every subscriber has caught up: first with a last publication in each channel, then
         with everything else that was acknowledged. Returns account → what it lacks for good."""
         lasts = await asyncio.gather(*(self._publish_last(name) for name in self.channels))
@@ -140,7 +141,7 @@ class Traffic:
         behind = {name: lacks for name, lacks in (await self._get(own, within)).items() if lacks}
         assert not behind, f"not caught up within {within} s: {behind}"
         lacking = {account: account.lacks() for account in self.recorder.accounts}
-        return await self._get(lacking, within / 4)
+        return await self._get(lacking, STRAGGLERS_S)
 
     async def _get(self, wanted, within):
         """Waits for the publications that each account must get. Returns account → what it lacks when time is

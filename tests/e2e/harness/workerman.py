@@ -14,10 +14,10 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from .node import Node
+from .waiting import DEADLINE_S
 
 SCRIPT = pathlib.Path(__file__).parent.parent / "php" / "shared.php"
 PORTS = ("--set", "workerman.channel_listen=0", "--set", "workerman.global_data_listen=0")
-PATIENCE_S = 30
 Json = Any
 
 
@@ -55,7 +55,7 @@ class App:
         self.results.put_nowait(["ended", other[-2000:]])
 
     async def result(self) -> Json:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(DEADLINE_S):
             kind, value = await self.results.get()
         if kind == "thrown":
             raise Thrown(value)
@@ -131,7 +131,7 @@ class Frames:
     async def next(self) -> bytes | None:
         """The next body; `None` at the end of the connection."""
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(DEADLINE_S):
                 (length,) = struct.unpack(">I", await self.reader.readexactly(4))
                 return await self.reader.readexactly(length - 4)
         except (asyncio.IncompleteReadError, ConnectionResetError):

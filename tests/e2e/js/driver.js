@@ -69,13 +69,14 @@ function watchSubscription(sub) {
 }
 
 const verbs = {
-  connect({ url, token, tokens, data }) {
+  connect({ url, token, tokens, data, timeout }) {
     const options = {
       websocket: WebSocket,
       eventsource: EventSource,
       emulationEndpoint: new URL('/emulation', url.replace(/^ws/, 'http')).href,
       token,
       data: data ? outgoing(data) : null,
+      timeout,
       minReconnectDelay: 50,
       maxReconnectDelay: 500,
     };

@@ -3,7 +3,7 @@
 // Written from the protocol, to test that a node serves both.
 declare(strict_types=1);
 
-const PATIENCE_S = 5;
+const DEADLINE_S = 60;
 
 /** A frame for a gateway. A body that isn't plain is serialized. */
 function frame(int $command, int $client = 0, string $ext = '', mixed $body = '', bool $raw = false): string
@@ -19,11 +19,11 @@ function frame(int $command, int $client = 0, string $ext = '', mixed $body = ''
 function connect(string $address)
 {
     $address = getenv('BESIDE') ?: $address;
-    $socket = stream_socket_client("tcp://$address", $code, $reason, PATIENCE_S);
+    $socket = stream_socket_client("tcp://$address", $code, $reason, DEADLINE_S);
     if ($socket === false) {
         throw new RuntimeException("$address: $reason");
     }
-    stream_set_timeout($socket, PATIENCE_S);
+    stream_set_timeout($socket, DEADLINE_S);
     socket_set_option(socket_import_stream($socket), SOL_TCP, TCP_NODELAY, 1);
     return $socket;
 }

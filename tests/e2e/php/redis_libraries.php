@@ -49,7 +49,7 @@ function laravel(int ...$ports): void
     }
     $manager = fn (int $port) => new RedisManager(null, 'phpredis', [
         'options' => ['prefix' => 'laravel:'],
-        'default' => ['host' => '127.0.0.1', 'port' => $port, 'database' => 1, 'read_timeout' => 20],
+        'default' => ['host' => '127.0.0.1', 'port' => $port, 'database' => 1, 'read_timeout' => 60],
     ]);
     $managers = array_map($manager, $ports);
     [$a, $b, $c] = array_map(fn (RedisManager $redis) => new Repository(new RedisStore($redis, 'cache')), $managers);

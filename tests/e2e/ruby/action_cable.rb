@@ -14,7 +14,7 @@ end
 
 listening, sending = ARGV.map { |port| server(port) }
 heard = Queue.new
-Timeout.timeout(20) do
+Timeout.timeout(60) do
   listening.pubsub.subscribe("chat_1", ->(message) { heard << message }, -> { heard << "subscribed" })
   puts heard.pop
   sending.broadcast("chat_1", { text: "hi" })
