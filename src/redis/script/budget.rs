@@ -9,27 +9,32 @@ pub const SCRIPT_INSTRUCTIONS_MAX: usize = 2_000_000;
 /// Bytes in Lua: room for the longest value, an argument of that length and a copy.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 48 << 20;
 /// Time on a processor, for scripts whose few instructions are costly.
-const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// See the module. It belongs to one thread.
 pub(super) struct ScriptBudget {
     instructions_left: Cell<usize>,
     began: Instant,
     processor_time_before: Duration,
+    processor_time_max: Duration,
 }
 
 impl ScriptBudget {
-    pub(super) fn new() -> Self {
-        let instructions_left = Cell::new(SCRIPT_INSTRUCTIONS_MAX);
-        Self { instructions_left, began: Instant::now(), processor_time_before: processor_time() }
+    pub(super) fn new(processor_time_max: Duration) -> Self {
+        Self {
+            instructions_left: Cell::new(SCRIPT_INSTRUCTIONS_MAX),
+            began: Instant::now(),
+            processor_time_before: processor_time(),
+            processor_time_max,
+        }
     }
 
     /// Pays for instructions. Fails if the script must stop.
     pub(super) fn spend(&self, instructions: usize) -> mlua::Result<()> {
         self.instructions_left.update(|left| left.saturating_sub(instructions));
         // The first clock costs no call of the kernel.
-        if self.began.elapsed() > PROCESSOR_TIME_MAX
-            && processor_time().saturating_sub(self.processor_time_before) > PROCESSOR_TIME_MAX
+        if self.began.elapsed() > self.processor_time_max
+            && processor_time().saturating_sub(self.processor_time_before) > self.processor_time_max
         {
             self.end();
         }

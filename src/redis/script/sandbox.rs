@@ -47,7 +47,7 @@ pub(super) fn check(text: &ScriptText) -> Result<(), Resp> {
 /// Runs a script. After an error of the script itself its changes count, as in Redis, and that error is the reply.
 /// `Err` means that it was stopped, and that nothing of it counts.
 pub(super) fn run(trial: &mut ScriptTrial) -> Result<Resp, Resp> {
-    let budget = Rc::new(ScriptBudget::new());
+    let budget = Rc::new(ScriptBudget::new(trial.processor_time_max));
     match new_state().and_then(|lua| run_in(&lua, trial, &budget)) {
         Err(Error::MemoryError(_)) => Err(Resp::error(format!(
             "ERR the script needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes; it has changed nothing"

@@ -1,12 +1,18 @@
 //! The limits of scripts, and the patterns beside Lua's own. tests/e2e/test_redis_scripts.py compares the rest with Redis.
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::protocol::time;
 
+/// A run without the limit of CPU time, which a slow machine would reach before the limit that a test is about.
 fn trial(source: &str, arguments: &[&str]) -> ScriptTrial {
+    let mut trial = timed_trial(source, arguments);
+    trial.processor_time_max = Duration::MAX;
+    trial
+}
+
+fn timed_trial(source: &str, arguments: &[&str]) -> ScriptTrial {
     let call = ScriptCall {
         text: ScriptText::new(source.as_bytes()).expect("a short script").into(),
         keys: Vec::new(),
@@ -54,7 +60,7 @@ fn no_script_runs_for_long() {
         // Few instructions, each of them costly.
         "local s = ('a'):rep(2e6) while true do s:upper() end",
     ] {
-        let result = sandbox::run(&mut trial(source, &[]));
+        let result = sandbox::run(&mut timed_trial(source, &[]));
         assert!(result.is_err(), "{source} would count");
         assert_fails(result, "instructions", source);
     }
@@ -157,7 +163,7 @@ fn pattern() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 200, ..Default::default() })]
+    #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
     fn patterns_find_what_those_of_lua_find(text in "[aab1 .()-]{0,9}", pattern in pattern()) {

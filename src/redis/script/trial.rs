@@ -48,6 +48,8 @@ pub(super) struct ScriptTrial {
     pub(super) lacking: Vec<ValueKey>,
     /// A command that it has called, and that isn't served.
     pub(super) unknown: Option<String>,
+    /// CPU time after which it is stopped.
+    pub(super) processor_time_max: Duration,
     bus: Bus,
     /// Time stands still while a script runs.
     now: Duration,
@@ -67,6 +69,7 @@ impl ScriptTrial {
             messages,
             held_bytes: 0,
             meter: None,
+            processor_time_max: super::budget::PROCESSOR_TIME_MAX,
             lacking,
             unknown: None,
             bus,
