@@ -78,6 +78,16 @@ pub mod trust;
 pub mod upkeep;
 pub mod workerman;
 
+#[cfg(test)]
+#[path = "../tests/support/log_capture.rs"]
+mod log_capture;
+#[cfg(test)]
+#[path = "../tests/support/stepped_clock.rs"]
+mod stepped_clock;
+#[cfg(test)]
+#[path = "../tests/support/timing.rs"]
+mod timing;
+
 pub use orbweb_cores::{delivery, disk, durations, mutant, ownership, protocol, small_map};
 pub use orbweb_peers as peers;
 pub use orbweb_reading as reading;

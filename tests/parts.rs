@@ -11,7 +11,7 @@ use tokio::task::{LocalSet, yield_now};
 use tokio::time::timeout;
 
 /// Longer than anything here takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A node with all parts that a configuration can ask for, except those that need another server.
 fn config(data_dir: &Path) -> Config {

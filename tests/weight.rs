@@ -1,5 +1,6 @@
 //! A node counts about as much memory as its process takes. A test program of its own, so that
-//! nothing else takes or frees memory meanwhile.
+//! nothing else takes or frees memory meanwhile. It reads `/proc`.
+#![cfg(target_os = "linux")]
 use orbweb::ownership::holding::Holding;
 use orbweb::protocol::channel::{Channel, ChannelOptions};
 use orbweb::protocol::ids::{Epoch, Incarnation};

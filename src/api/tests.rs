@@ -316,7 +316,7 @@ impl Node {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn presence_is_by_client() {
     let node = node();
     let reply = node.call("presence", json!({"channel": "chat:x"})).await;
@@ -328,7 +328,7 @@ async fn presence_is_by_client() {
     assert_eq!(node.refused("presence", json!({"channel": "plain"})).await.0, 108);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn history_reads_the_stream() {
     let node = node();
     let reply = node.call("history", json!({"channel": "chat:x", "limit": 10})).await;
@@ -341,7 +341,7 @@ async fn history_reads_the_stream() {
     assert_eq!(node.refused("history", json!({"channel": "plain"})).await.0, 108);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn history_remove_says_how_many_nodes_hold_the_change() {
     let node = node();
     let reply = node.call("history_remove", json!({"channel": "chat:x"})).await;
@@ -349,7 +349,7 @@ async fn history_remove_says_how_many_nodes_hold_the_change() {
     assert_eq!(node.refused("history_remove", json!({"channel": "plain"})).await.0, 108);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn history_limits_and_positions_are_mapped() {
     let node = node();
     for (limit, asked) in [(-1, HISTORY_MAX), (0, 0), (5, 5), (i64::MAX, HISTORY_MAX)] {
@@ -371,7 +371,7 @@ async fn history_limits_and_positions_are_mapped() {
     assert_eq!(node.refused("history", since("foreign")).await.0, 112);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn info_lists_nodes() {
     let reply = node().call("info", json!({})).await;
     let id = "00000000000000000000000000000007";
@@ -379,7 +379,7 @@ async fn info_lists_nodes() {
     assert_eq!(reply, json!({"result": {"nodes": [n1]}}));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn status_and_owner_answer_both_ways() {
     let node = node();
     let (_, text) = node.get("/api/status").await;
@@ -399,7 +399,7 @@ async fn status_and_owner_answer_both_ways() {
     assert_eq!(node.get("/api/publish").await.0, StatusCode::METHOD_NOT_ALLOWED);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_answers_each_command_under_its_name() {
     let node = node();
     for parallel in [false, true] {
@@ -419,7 +419,7 @@ async fn a_batch_answers_each_command_under_its_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_of_too_many_commands_is_not_begun() {
     let node = node();
     let batch = |count| vec![json!({"publish": {"channel": "plain", "data": 1}}); count];
@@ -434,7 +434,7 @@ async fn a_batch_of_too_many_commands_is_not_begun() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_door_opens_to_keys_only() {
     let open = node();
     let closed = node_with(&Config::default(), Vec::new());
@@ -463,7 +463,7 @@ async fn the_door_opens_to_keys_only() {
     assert_eq!(open.send(request).await.0, StatusCode::UNAUTHORIZED);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bodies_have_limits_and_must_be_json() {
     let node = node();
     let (status, reply) = node.post("publish", "{\"channel\": ").await;
@@ -474,7 +474,7 @@ async fn bodies_have_limits_and_must_be_json() {
     assert_eq!(node.call("info", json!({})).await["result"]["nodes"][0]["name"], "n1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn readiness_says_why_not() {
     assert_eq!(
         node().get("/readyz").await,
@@ -487,7 +487,7 @@ async fn readiness_says_why_not() {
     assert_eq!(joining.get("/healthz").await, (StatusCode::OK, "ok\n".to_owned()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_are_counted_by_method_and_code() {
     let node = node();
     node.call("info", json!({})).await;
@@ -505,7 +505,7 @@ async fn calls_are_counted_by_method_and_code() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_demo_page_is_there_in_development_only() {
     let dev = node();
     let (status, page) = dev.get("/demo").await;

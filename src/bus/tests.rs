@@ -62,7 +62,7 @@ impl BusMesh {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_name_and_each_pattern_that_fits_bring_a_message_once() {
     let bus = Bus::alone(Memory::default());
     bus.set_matcher(SPACE, begins_with);
@@ -104,7 +104,7 @@ fn subscriptions_take_memory_until_it_is_used_up_and_give_it_back() {
     assert!(memory.used_by(MemoryPart::Clients) < 64 << 10);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_subscriber_is_cut_off_and_the_others_go_on() {
     // The first has no bound of memory, so the bound of the queue holds.
     for (max, bound) in [(u64::MAX, WAITING_BYTES_MAX), (32 << 20, 4 << 20)] {

@@ -2,7 +2,6 @@
 use std::fs;
 use std::path::Path;
 
-use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tempfile::tempdir;
 
 use super::log::DiskLog;
@@ -260,8 +259,11 @@ fn files_that_belong_to_somebody_else_are_not_taken_for_damaged() {
     assert!(error.starts_with("file 1: permission denied"), "{error}");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn pipes_in_the_place_of_files_hold_nobody_up() {
+    use rustix::fs::{CWD, FileType, Mode, mknodat};
+
     let place = tempdir().expect("a folder for tests");
     let pipe = |path: &Path| {
         mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a pipe");

@@ -81,7 +81,7 @@ mod tests {
         let log = folder.path().join("log");
         let writer = File::create(&log).expect("a writable folder");
         let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
-        let _guard = tracing::subscriber::set_default(subscriber);
+        let _guard = crate::log_capture::start(subscriber);
         let (mut faults, host) = (Faults::default(), Some(IpAddr::from([10, 0, 0, 7])));
         for n in 0..3000 {
             faults.note(PhpFault::Secret, host, || format!("wrong key {n}"));

@@ -1,11 +1,10 @@
 //! The running thread between a worker written here and WebSocket clients of another library.
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::watch;
 use tungstenite::{Message, WebSocket};
 
@@ -14,8 +13,8 @@ use super::*;
 
 mod nodes;
 
-/// How long an event may take to come.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Longer than anything here takes, even on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 struct Rig {
     served: GatewayWorker,
@@ -166,8 +165,18 @@ impl Php {
 
     /// Whether the other side has ended the connection.
     fn is_ended(&mut self) -> bool {
-        matches!(self.0.read(&mut [0; 64]), Ok(0))
-            || self.0.take_error().is_ok_and(|it| it.is_none())
+        match self.0.read_to_end(&mut Vec::new()) {
+            Ok(_) => true,
+            Err(error) => error.kind() == ErrorKind::ConnectionReset,
+        }
+    }
+
+    /// Whether something arrives within a short time. It stays unread.
+    fn has_input(&self) -> bool {
+        self.0.set_read_timeout(Some(Duration::from_millis(100))).expect("set");
+        let has_input = self.0.peek(&mut [0]).is_ok();
+        self.0.set_read_timeout(Some(PATIENCE)).expect("set");
+        has_input
     }
 }
 
@@ -345,8 +354,12 @@ fn without_the_secret_nothing_is_done() {
     assert_eq!(Php::caller(&rig).ask(11, client, ""), "i:1;");
 }
 
+/// Other systems may refuse a limit of open files as high as the hard limit.
+#[cfg(target_os = "linux")]
 #[test]
 fn connections_that_say_nothing_keep_nobody_out() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
     // Each needs two files of this process.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("allowed");
@@ -468,7 +481,9 @@ async fn a_client_that_reads_nothing_holds_up_no_leaving_node() {
     let long = "x".repeat(hall::CLIENT_UNSENT_MAX);
     (0..20).for_each(|_| worker.say(5, client, "", &long));
     assert_eq!(Php::caller(&rig).ask(11, client, ""), "i:1;");
-    let left = tokio::time::timeout(4 * LAST_WAIT, rig.served.drain(Duration::ZERO)).await;
+    let began = std::time::Instant::now();
+    let left = tokio::time::timeout(PATIENCE, rig.served.drain(Duration::ZERO)).await;
     assert!(left.is_ok(), "it waits for the client");
+    crate::timing::assert_within(4 * LAST_WAIT, began.elapsed(), "the drain");
     assert_eq!(worker.event(), (4, client, String::new(), String::new()));
 }

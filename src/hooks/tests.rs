@@ -1,4 +1,4 @@
-//! Backends that behave well and badly, on loopback.
+//! Backends that behave well and badly, on loopback. All times are those of [`crate::stepped_clock`].
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -116,6 +116,7 @@ async fn read(stream: &mut TcpStream) -> Option<String> {
 
 /// The backend at an address, with more fields of its hook.
 fn backend(address: SocketAddr, more: &str) -> Arc<Backend> {
+    crate::stepped_clock::start();
     let list = format!(r#"[{{ name = "test", url = "http://{address}/hook", {more} }}]"#);
     let HookList(hooks) = HookList::read(Raw::Text(&list)).expect("a hook");
     let (tls, stats) = (trusting(RootCertStore::empty()), HookStats::default());
@@ -128,7 +129,7 @@ async fn ask(backend: &Arc<Backend>, repeatable: bool) -> HookAnswer {
     backend.ask(call).await.expect("an answer")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_are_kept_and_requests_are_signed() {
     let (address, seen) = server(&[YES]).await;
     let more = r#"secret = "0123456789abcdef0123456789abcdef", static_headers = { X-Key = "k" }"#;
@@ -148,7 +149,7 @@ async fn connections_are_kept_and_requests_are_signed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_questions_are_sent_again_after_a_connection_closed() {
     for (repeatable, requests) in [(true, 3), (false, 2)] {
         let (address, seen) = server(&[YES, Close, YES]).await;
@@ -160,7 +161,7 @@ async fn only_questions_are_sent_again_after_a_connection_closed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wrong_answers_are_failures() {
     let long: &'static str = "1".repeat(2 << 20).leak();
     for (reply, expected) in [
@@ -179,7 +180,7 @@ async fn wrong_answers_are_failures() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dead_backend_is_left_alone() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
@@ -193,7 +194,7 @@ async fn a_dead_backend_is_left_alone() {
     assert!(matches!(told[0], Failure::Unreachable(_)) && told.len() > 2, "{told:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_wait_in_a_queue_that_has_an_end() {
     let (address, _seen) = server(&[Nothing]).await;
     let backend = backend(address, r#"timeout = "10s""#);
@@ -212,7 +213,7 @@ async fn calls_wait_in_a_queue_that_has_an_end() {
     assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()), "the others wait");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_is_taken_back_if_its_client_leaves_before_its_turn() {
     let (address, seen) = server(&[Slow]).await;
     let backend = backend(address, r#"timeout = "10s""#);
@@ -227,7 +228,7 @@ async fn a_call_is_taken_back_if_its_client_leaves_before_its_turn() {
     assert_eq!(seen.lock().expect("no panic").requests.len(), CALLS_MAX + 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_method_does_not_concern_the_others() {
     let (address, seen) = server(&[Nothing, Nothing, Nothing, Nothing, YES]).await;
     let backend = backend(address, r#"timeout = "100ms""#);
@@ -248,7 +249,7 @@ fn everything(backend: Arc<Backend>) -> Recipient {
     Recipient { backend, form: Arc::new(PlainForm(Wanted::default())), reports: None }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn events_that_a_backend_does_not_take_come_in_shorter_requests() {
     let refuses = With("413 Payload Too Large", "");
     let (address, seen) = server(&[refuses, refuses, YES]).await;
@@ -283,7 +284,7 @@ async fn events_that_a_backend_does_not_take_come_in_shorter_requests() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_event_that_a_backend_refuses_does_not_hold_the_others_up() {
     let refuses = With("400 Bad Request", "");
     let replies = [[refuses; 7].as_slice(), &[YES]].concat();

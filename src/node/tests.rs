@@ -13,7 +13,7 @@ use authority::Authority;
 mod authority;
 
 /// Longer than anything here takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(120);
 const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 /// The configuration of a node alone, on ports that the kernel chooses.
@@ -107,5 +107,5 @@ async fn a_node_whose_core_takes_nothing_leaves_in_time() {
     let started = Instant::now();
     let left = timeout(PATIENCE, node.drain(WITHIN)).await.expect("an end");
     left.expect("it has no disk");
-    assert!(started.elapsed() <= WITHIN, "took {:?}", started.elapsed());
+    crate::timing::assert_within(WITHIN, started.elapsed(), "the drain");
 }

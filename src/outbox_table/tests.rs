@@ -51,7 +51,7 @@ fn numbers(ids: &[RowId]) -> Vec<i64> {
     ids.iter().map(|id| id.number).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_row_that_must_wait_holds_up_its_channel_alone() {
     let rows = rows(&[
         r#"{"channel":"a"}"#,
@@ -64,7 +64,7 @@ async fn a_row_that_must_wait_holds_up_its_channel_alone() {
     assert_eq!(done.waits.as_deref(), Some("busy"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_row_holds_up_nothing() {
     let mut rows = rows(&[r#"{"channel":"a","data":"wrong"}"#, r#"{"channel":"a"}"#, "{}"]);
     rows[2].payload = Err("`payload` is longer than 1 MiB");
@@ -75,7 +75,7 @@ async fn a_refused_row_holds_up_nothing() {
     assert_eq!(done.waits, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_without_a_channel_runs_between_those_before_and_behind_it() {
     let all = r#"{"channels":["a","b"]}"#;
     let rows = rows(&[r#"{"channel":"b"}"#, r#"{"channel":"a"}"#, all, r#"{"channel":"a"}"#]);

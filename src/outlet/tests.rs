@@ -3,7 +3,7 @@ use std::io::{BufRead as _, BufReader, pipe};
 
 use super::*;
 
-const WITHIN: Duration = Duration::from_secs(20);
+const WITHIN: Duration = Duration::from_secs(120);
 
 fn gap() -> Gap {
     Box::new(|lost| format!("{lost} lost\n").into_bytes())

@@ -30,6 +30,13 @@ mod tls;
 mod transport;
 mod unreached;
 
+#[cfg(test)]
+#[path = "../../tests/support/log_capture.rs"]
+mod log_capture;
+#[cfg(test)]
+#[path = "../../tests/support/stepped_clock.rs"]
+mod stepped_clock;
+
 use std::net::{SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::sync::Arc;

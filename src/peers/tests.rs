@@ -1,5 +1,5 @@
 //! Nodes on loopback in one process, linked by the shipped code. The harness: a node with its events, and a
-//! socket that can be pulled out without notice, as in a crash.
+//! socket that can be pulled out without notice, as in a crash. All times are those of [`crate::stepped_clock`].
 mod addresses;
 mod authority;
 mod configuration;
@@ -12,11 +12,14 @@ mod plug;
 mod shortcuts;
 mod trust;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -26,10 +29,16 @@ use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use crate::protocol::peer::SlotDigest;
 use plug::Plug;
 
-/// Longer than anything here takes, even on a busy machine.
+/// Longer than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long tests watch for things that must not happen.
 const WHILE: Duration = Duration::from_millis(600);
+
+/// A new incarnation. Each run draws the same ones, because their order decides which node dials.
+pub(crate) fn incarnation() -> Incarnation {
+    thread_local!(static RNG: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(1)));
+    Incarnation(RNG.with_borrow_mut(|rng| rng.random()))
+}
 
 /// A node to be started.
 struct Setup {
@@ -46,10 +55,7 @@ impl Setup {
     fn at(name: &str, secret: &Secret, address: SocketAddr) -> Self {
         let socket = UdpSocket::bind(address).expect("a free port");
         let config = PeersConfig {
-            node: NodeId {
-                name: name.parse().expect("a legal name"),
-                incarnation: Incarnation(rand::random()),
-            },
+            node: NodeId { name: name.parse().expect("a legal name"), incarnation: incarnation() },
             cluster: "test".into(),
             slots: 16384,
             copies: 2,
@@ -68,6 +74,7 @@ impl Setup {
     }
 
     fn start(self) -> Node {
+        crate::stepped_clock::start();
         let (id, address) = (self.config.node.clone(), self.config.advertise);
         let (queue, events) = mpsc::channel(self.event_queue);
         let (socket, runtime) = udp(self.socket, |_| ()).expect("a socket");

@@ -79,7 +79,8 @@ fn await_news(file: &File, silence_max: Duration) -> io::Result<()> {
     }
 }
 
-#[cfg(test)]
+// `mknodat` makes the pipes, and macOS lacks it.
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::path::PathBuf;
     use std::thread;

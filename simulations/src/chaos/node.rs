@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use anyhow::Context as _;
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Rlimit, Signal, kill_process};
 use tokio::process::{Child, ChildStdin};
 
 use super::hosts::{self, client_address, mesh_address};
@@ -100,9 +100,15 @@ impl Node {
     }
 
     /// Sets how many files and connections the process can open.
+    #[cfg(target_os = "linux")]
     pub(super) fn set_files(&self, limit: Rlimit) -> anyhow::Result<()> {
-        prlimit(Some(self.pid), Resource::Nofile, limit)?;
+        rustix::process::prlimit(Some(self.pid), rustix::process::Resource::Nofile, limit)?;
         Ok(())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn set_files(&self, _: Rlimit) -> anyhow::Result<()> {
+        anyhow::bail!("only Linux can set the limits of another process")
     }
 
     /// How it ended, if it has.

@@ -60,7 +60,7 @@ fn close(code: u16, reason: &str) -> Act {
     Act::Close { code, reason: reason.into() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_become_orders_for_the_connections_that_they_name() {
     let node = node();
     let client: ClientId = CLIENT.parse().expect("an id");
@@ -125,7 +125,7 @@ async fn calls_become_orders_for_the_connections_that_they_name() {
     assert_eq!((of, subscription.expires), (&all(), Some(99)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_empty_user_id_stands_for_anonymous_clients() {
     let node = node();
     for (method, fields) in [
@@ -145,7 +145,7 @@ async fn an_empty_user_id_stands_for_anonymous_clients() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn revoked_tokens_are_a_change_of_the_record_of_their_user() {
     let node = node();
     let now = time::wall().as_secs();
@@ -185,7 +185,7 @@ async fn revoked_tokens_are_a_change_of_the_record_of_their_user() {
     assert!(all, "tokens of this second are among them");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn connections_channels_and_users_are_told_from_all_nodes() {
     let node = node();
     let connections = node.call("connections", json!({"user": "u"})).await;
@@ -206,7 +206,7 @@ async fn connections_channels_and_users_are_told_from_all_nodes() {
     assert_eq!(sent[""]["error"]["code"], 107);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_is_in_the_inbox_was_sent_whoever_can_count_its_readers() {
     let node = node();
     let sent = node.call("send", json!({"users": ["unheard"], "data": 1})).await;
@@ -214,7 +214,7 @@ async fn a_message_that_is_in_the_inbox_was_sent_whoever_can_count_its_readers()
     assert_eq!((&sent["offset"], sent.get("devices")), (&json!(8), None), "{sent}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_names_no_connection_or_token_is_refused() {
     let node = node();
     for (method, call, code, word) in [
@@ -253,7 +253,7 @@ async fn what_names_no_connection_or_token_is_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn very_many_clients_without_a_user_are_not_listed() {
     let node = node();
     for method in ["connections", "user_channels"] {

@@ -24,7 +24,7 @@ impl Node {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_opens_what_its_rights_name() {
     let node = node_with_rights();
     let publication = || json!({"channel": "plain", "data": 1});
@@ -43,7 +43,7 @@ async fn a_key_opens_what_its_rights_name() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rights_hold_in_every_form_of_a_call() {
     let node = node_with_rights();
     let commands =
@@ -66,7 +66,7 @@ async fn rights_hold_in_every_form_of_a_call() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_name_the_key_and_not_its_secret() {
     let node = node_with_rights();
     node.post_as(SHOP, "/api/info", json!({})).await;

@@ -12,7 +12,7 @@ async fn closes(node: &Node, path: &str) -> bool {
     headers.get(header::CONNECTION).is_some_and(|connection| connection == "close")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn answers_close_their_connections_only_once_the_notice_is_over() {
     let node = node();
     for path in ["/readyz", "/api/status", "/demo", "/"] {
@@ -26,7 +26,7 @@ async fn answers_close_their_connections_only_once_the_notice_is_over() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_last_data_is_written_takes_nothing_new() {
     let node = node();
     node.departure.reach(DepartureStage::Closed);
@@ -38,7 +38,7 @@ async fn a_node_whose_last_data_is_written_takes_nothing_new() {
     assert!(closes(&node, "/healthz").await, "others are answered");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_asks_a_node_to_leave_is_told_how_that_ended() {
     let node = node();
     let mut caller = std::pin::pin!(node.call("drain", json!({})));
@@ -54,7 +54,7 @@ async fn a_caller_that_asks_a_node_to_leave_is_told_how_that_ended() {
     assert_eq!(node.call("drain", json!({})).await["result"], told);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_leaves_though_the_caller_that_asked_it_hangs_up() {
     let node = node();
     assert!(node.call("drain", json!({})).now_or_never().is_none());
@@ -63,7 +63,7 @@ async fn a_node_leaves_though_the_caller_that_asked_it_hangs_up() {
     node.departure.callers_told().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_waits_for_calls_that_have_arrived() {
     let node = node();
     let mut call = std::pin::pin!(node.call("publish", json!({"channel": "plain", "data": 1})));
@@ -73,7 +73,7 @@ async fn a_node_waits_for_calls_that_have_arrived() {
     assert!(node.departure.calls_answered().now_or_never().is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_to_leave_needs_a_key_and_takes_no_fields() {
     let node = node();
     assert_eq!(node.refused("drain", json!({"nodes": "all"})).await.0, 107);
@@ -91,7 +91,7 @@ fn a_departure_never_goes_back() {
     assert_eq!(departure.stage(), DepartureStage::Left(REMAINS));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_page_leads_to_the_rest() {
     let (status, text) = node().get("/").await;
     assert_eq!(status, StatusCode::OK);

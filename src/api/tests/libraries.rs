@@ -159,7 +159,7 @@ async fn post(node: &Node, path: &str, key: (&str, &str), body: &str) -> (u16, S
     (status.as_u16(), text)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn libraries_get_the_answers_that_they_expect() {
     let node = node();
     for Golden { library, path, key, body, answer } in GOLDEN {
@@ -168,7 +168,7 @@ async fn libraries_get_the_answers_that_they_expect() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_empty_payload_is_published_as_it_is() {
     let node = node();
     for data in ["null", "\"\"", "[]", "{}", "0", "false"] {
@@ -179,7 +179,7 @@ async fn an_empty_payload_is_published_as_it_is() {
     node.call("session_set", json!({"user": "a", "key": "k", "value": null})).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_optional_field_may_be_empty() {
     let node = node();
     for (method, call, optional) in [
@@ -218,7 +218,7 @@ async fn every_optional_field_may_be_empty() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_empty_position_is_the_beginning() {
     let node = node();
     node.call("history", json!({"channel": "chat:a", "limit": 1, "since": {}})).await;
@@ -228,7 +228,7 @@ async fn an_empty_position_is_the_beginning() {
     assert_eq!(wanted.since, Some(Position { epoch: EPOCH, offset: 0 }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_choice_among_connections_is_refused_and_not_ignored() {
     let node = node();
     for method in ["subscribe", "unsubscribe"] {
@@ -245,7 +245,7 @@ async fn an_unknown_choice_among_connections_is_refused_and_not_ignored() {
     assert!(node.asked().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_about_an_unknown_connection_concerns_nobody() {
     let node = node();
     let (user, channel) = (json!({"user": "u"}), json!({"user": "u", "channel": "chat:a"}));
@@ -267,7 +267,7 @@ async fn a_call_about_an_unknown_connection_concerns_nobody() {
     assert!(node.call("disconnect", call).await.get("error").is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commands_are_all_read_before_one_is_done() {
     let node = node();
     let publish = r#"{"method":"publish","params":{"channel":"plain","data":1}}"#;
@@ -288,7 +288,7 @@ async fn commands_are_all_read_before_one_is_done() {
     assert!(node.asked().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn as_many_publications_as_are_allowed_keep_their_order() {
     let node = node();
     let numbers = 0..BATCH_COMMANDS_MAX;
@@ -305,7 +305,7 @@ async fn as_many_publications_as_are_allowed_keep_their_order() {
     assert!(published.eq(numbers.map(|n| n.to_string())));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_key_may_be_in_any_of_three_places() {
     let node = node();
     let body = r#"{"method":"info"}"#;
@@ -328,7 +328,7 @@ async fn the_key_may_be_in_any_of_three_places() {
     assert_eq!(status, StatusCode::OK);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn callers_may_be_told_of_errors_by_the_status() {
     let node = node();
     for (method, body, status, code) in [
@@ -349,7 +349,7 @@ async fn callers_may_be_told_of_errors_by_the_status() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn payloads_that_some_client_can_not_read_are_refused() {
     let node = node();
     let nested = |levels| "[".repeat(levels) + &"]".repeat(levels);

@@ -73,7 +73,7 @@ fn fits(kind: FieldKind, value: &Value) -> bool {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_table_names_exactly_the_parameters_that_are_read() {
     let node = node();
     node.departure.reach(DepartureStage::Left(Remains::default()));
@@ -107,7 +107,7 @@ async fn the_table_names_exactly_the_parameters_that_are_read() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_table_names_exactly_what_is_answered() {
     let node = node();
     node.departure.reach(DepartureStage::Left(Remains::default()));
@@ -130,7 +130,7 @@ async fn the_table_names_exactly_what_is_answered() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_document_needs_no_key_and_has_every_method() {
     let node = node();
     let request = Request::get("/api/openapi.json").body(Body::empty());
@@ -146,7 +146,7 @@ async fn the_document_needs_no_key_and_has_every_method() {
     assert!(publish["description"].as_str().expect("text").contains("`publish`"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_manual_names_each_method_with_its_right_and_those_that_refuse_unknown_fields() {
     const PAGE: &str = include_str!("../../../docs/server-api.md");
     let strict = PAGE.lines().find(|line| line.contains("of Orbweb's own")).expect("their list");

@@ -34,7 +34,7 @@ async fn call(node: &Node, cookie: &str, kind: &str, method: &str) -> (StatusCod
     (status, serde_json::from_str(&body).expect("JSON"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_may_what_its_key_may() {
     let node = node_with_page();
     let (status, cookie, _) = login(&node, READER).await;
@@ -51,7 +51,7 @@ async fn a_session_may_what_its_key_may() {
     assert_eq!(status, StatusCode::UNAUTHORIZED);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_person_who_may_manage_may_send_test_messages_from_the_page_alone() {
     let node = node_with_page();
     for (key, code) in [(READER, 103), (OPERATOR, 107)] {
@@ -84,7 +84,7 @@ fn to_address(from: &url::Url, to: &str) -> url::Url {
     from.join(to).expect("an address")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_page_works_in_a_folder_behind_a_proxy() {
     let node = node_with_page();
     let top = url::Url::parse("https://a.org/ops/admin").expect("an address");
@@ -105,7 +105,7 @@ async fn the_page_works_in_a_folder_behind_a_proxy() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_form_says_why_a_key_opens_nothing() {
     let node = node_with_page();
     let (status, cookie, page) = login(&node, SENDER).await;
@@ -137,7 +137,7 @@ async fn nobody_waits_for_a_key_whose_end_never_comes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pages_of_others_neither_begin_nor_end_a_session() {
     let node = node_with_page();
     let (_, cookie, _) = login(&node, READER).await;

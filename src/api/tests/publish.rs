@@ -9,7 +9,7 @@ fn key_asked(node: &Node) -> Option<Arc<str>> {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn publish_answers_with_the_place_in_the_stream() {
     let node = node();
     let call = json!({"channel": "chat:x", "data": {"t": 1}, "tags": {"k": "v"}});
@@ -23,14 +23,14 @@ async fn publish_answers_with_the_place_in_the_stream() {
     assert_eq!(reply, json!({"result": {}}));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn inboxes_are_channels_too() {
     let node = node();
     node.call("publish", json!({"channel": "#bob", "data": "hi"})).await;
     assert_eq!(node.asked()[0].0, "#bob");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn line_breaks_never_reach_frames() {
     let node = node();
     let body = "{\"channel\": \"plain\",\n \"data\": {\r\n \"t\": \"a\\nb\"\n}}";
@@ -42,7 +42,7 @@ async fn line_breaks_never_reach_frames() {
     assert_eq!(value, json!({"t": "a\nb"}));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn payloads_in_base64_may_be_any_bytes() {
     let node = node();
     let call = |text: &str| json!({"channel": "plain", "data": {}, "b64data": text});
@@ -57,7 +57,7 @@ async fn payloads_in_base64_may_be_any_bytes() {
     assert_eq!(node.refused("publish", long(65_538)).await.0, 106);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_not_done_is_refused_and_not_ignored() {
     let node = node();
     for (call, code, word) in [
@@ -94,7 +94,7 @@ async fn what_is_not_done_is_refused_and_not_ignored() {
     node.call("publish", json!({"channel": "plain", "data": 1, "skip_history": true})).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idempotency_key_works_without_a_history_too() {
     let node = node();
     for skip_history in [false, true] {
@@ -104,7 +104,7 @@ async fn an_idempotency_key_works_without_a_history_too() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idempotency_key_works_for_what_a_history_does_not_keep() {
     let node = node();
     let call =
@@ -116,7 +116,7 @@ async fn an_idempotency_key_works_for_what_a_history_does_not_keep() {
     assert_eq!(&*key, "k");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_version_reaches_the_owner_with_its_epoch() {
     let node = node();
     for (call, wanted) in [
@@ -131,7 +131,7 @@ async fn a_version_reaches_the_owner_with_its_epoch() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn beside_a_version_a_key_counts_where_no_history_is_kept() {
     let node = node();
     let call = json!({"channel": "chat:x", "data": 1, "version": 7, "idempotency_key": "k"});
@@ -143,7 +143,7 @@ async fn beside_a_version_a_key_counts_where_no_history_is_kept() {
     assert_eq!(key_asked(&node).as_deref(), Some("k"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broadcast_answers_for_each_channel() {
     let node = node();
     let call = json!({"channels": ["chat:x", "nope:x", "plain"], "data": {}});

@@ -17,7 +17,7 @@ const ALLOWED: [&str; 12] = [
     "session_delete",
 ];
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rows_send_and_change_what_users_have_and_do_nothing_else() {
     let node = node();
     for name in methods::all().map(|method| method.name).chain(["batch"]) {

@@ -34,8 +34,9 @@ pub(super) fn hooks() -> Hooks {
     Hooks::new(&config, &HookStats::default()).expect("no TLS")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_backend_answers_methods_of_services() {
+    crate::stepped_clock::start();
     let node = node();
     let reply = node.call("rpc", json!({"method": "order", "params": {"id": 7}})).await;
     let asked = json!({
@@ -57,7 +58,7 @@ async fn the_backend_answers_methods_of_services() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_backend_there_are_no_methods() {
     let api = node().api.renewed(&config(), Hooks::default());
     let call = Params::read(br#"{"method": "order"}"#).expect("an object");

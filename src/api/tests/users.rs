@@ -12,7 +12,7 @@ fn changed(node: &Node) -> (String, UserChange) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn subscriptions_and_attributes_are_changes_in_the_inbox_of_the_user() {
     let node = node();
     let news = || Channel::parse("chat:news").expect("a name");
@@ -34,7 +34,7 @@ async fn subscriptions_and_attributes_are_changes_in_the_inbox_of_the_user() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn attributes_are_read_by_key_or_all() {
     let node = node();
     let reply = node.call("session_get", json!({"user": "alice"})).await;
@@ -47,7 +47,7 @@ async fn attributes_are_read_by_key_or_all() {
     assert_eq!(keys.collect::<Vec<_>>(), [None, Some("k".into())]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_is_not_done_for_users_is_refused() {
     let node = node();
     for (method, call, code, word) in [

@@ -43,7 +43,7 @@ async fn tell(node: &Node, calls: &[(&str, Value, Value)]) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_value_changes_only_if_its_condition_holds() {
     let done = |done: bool| json!({ "done": done });
     let calls = [
@@ -64,7 +64,7 @@ async fn a_value_changes_only_if_its_condition_holds() {
     tell(&node(), &calls).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_counter_gets_its_end_from_the_call_that_makes_it() {
     let node = node();
     let calls = [
@@ -79,7 +79,7 @@ async fn a_counter_gets_its_end_from_the_call_that_makes_it() {
     assert_eq!(node.refused("value_add", json!({"key": "k", "by": 1})).await.0, 107);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wrong_call_is_told_its_fault_and_changes_nothing() {
     let node = node();
     for (body, code, said) in [
@@ -101,7 +101,7 @@ async fn a_wrong_call_is_told_its_fault_and_changes_nothing() {
     assert_eq!(full.0, u64::from(ErrorCode::NoMemory.code()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_commands_of_one_request_share_the_limit_of_what_they_read() {
     let node = node();
     node.call("value_set", json!({"key": "k", "value": "a"})).await;

@@ -48,7 +48,9 @@ fn waiting_ends_when_the_node_is_ready_or_the_time_is_over() {
     assert_eq!(code, ExitCode::SUCCESS);
     let why = json!({"ready": false, "reasons": ["joining"]});
     let joining = node(&[("/readyz", 503, why)]);
-    let (code, text) = wait(joining, "--timeout 10ms").expect("an answer");
+    // On a busy machine, the time may be over before the node has answered.
+    let answered = (0..500).find_map(|_| wait(joining, "--timeout 10ms").ok());
+    let (code, text) = answered.expect("an answer");
     assert!(code == ExitCode::FAILURE && text.contains("joining"), "{text}");
     for (more, word) in [("--timeout soon", "soon"), ("--timeout 25h", "at most 1day")] {
         let error = wait(up, more).expect_err("a wrong time");

@@ -89,8 +89,7 @@ fn workers_beside_a_leaving_node_get_no_clients_of_others() {
     // After the answer, the third node knows the workers.
     while Php::caller(&rigs[2]).ask(24, 0, "") != "i:0;" {}
     let _browsers: Vec<_> = (0..4).map(|_| met(&rigs[2], &mut staying)).collect();
-    leaving.0.set_read_timeout(Some(PATIENCE / 100)).expect("set");
-    assert!(leaving.0.peek(&mut [0]).is_err(), "an event for a worker that will be gone");
+    assert!(!leaving.has_input(), "an event for a worker that will be gone");
 }
 
 #[test]
@@ -124,11 +123,7 @@ fn nodes_at_one_address_are_one_gateway() {
     let mut bob = browser(&rigs[2]);
     let (taker, second) = loop {
         // Either of them, and only one.
-        for worker in &mut workers {
-            worker.0.set_read_timeout(Some(PATIENCE / 100)).expect("set");
-        }
-        let has_news = |worker: &Php| worker.0.peek(&mut [0]).is_ok();
-        if let Some(taker) = workers.iter().position(has_news) {
+        if let Some(taker) = workers.iter().position(Php::has_input) {
             let (connect, client, ..) = workers[taker].event();
             assert_eq!((connect, workers[taker].event().0), (1, 205));
             break (taker, client);

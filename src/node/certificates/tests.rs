@@ -159,7 +159,7 @@ async fn start_with_a_foreign_authority() {
     let log = folder.path().join("log");
     let writer = File::create(&log).expect("a writable folder");
     let subscriber = tracing_subscriber::fmt().with_writer(writer).finish();
-    let _guard = tracing::subscriber::set_default(subscriber);
+    let _guard = crate::log_capture::start(subscriber);
     let environment = Environment::bind(&config).expect("free ports");
     let node = super::super::Node::start(config, environment).await.expect("a node");
     let told = async {
@@ -167,6 +167,6 @@ async fn start_with_a_foreign_authority() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(20), told).await.expect("an error in the log");
+    timeout(Duration::from_secs(120), told).await.expect("an error in the log");
     node.stop(STOP_TIMEOUT_MIN).await;
 }

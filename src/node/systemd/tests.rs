@@ -64,10 +64,15 @@ async fn heard(manager: &UnixDatagram) -> String {
 }
 
 #[tokio::test]
-async fn messages_reach_paths_and_abstract_names() {
+async fn messages_reach_paths() {
     let (manager, service) = meet_at_path(&[]);
     service.stopping().await;
     assert_eq!(heard(&manager).await, "STOPPING=1");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn messages_reach_abstract_names() {
     let name = format!("orbweb-test-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
     let (manager, service) = meet(format!("@{name}").as_ref(), &address, &[]);

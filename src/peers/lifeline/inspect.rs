@@ -24,8 +24,8 @@ const CALLS_MAX: u32 = 4;
 const CALL_PAUSE: Duration = Duration::from_millis(2);
 /// How long a link may take to answer a ping, in addition to two round trips. A living process has had its
 /// turn by then, even if it is busy. If not, it still isn't taken for dead, because its port doesn't refuse
-/// connections. Tests wait longer, because they expect an answer on a machine that other work keeps busy.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 250 } else { 50 });
+/// connections.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The node behind a port.
 pub(super) struct Met {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::*;
 
 /// Longer than anything here takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(120);
 const DATAGRAM: [u8; 1000] = [7; 1000];
 
 fn bound() -> UdpSocket {

@@ -43,7 +43,7 @@ impl Node {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gossip_to_a_forwarded_port_reaches_the_node_that_answered_there() {
     let secret = Secret::generate();
     let [mut a, mut b] = ["a", "b"].map(|name| node(name, &secret));
@@ -56,7 +56,7 @@ async fn gossip_to_a_forwarded_port_reaches_the_node_that_answered_there() {
     assert_eq!(heard(&mut a).await, (b.address, "an answer".into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_port_that_leads_to_another_node_later_takes_gossip_there() {
     let secret = Secret::generate();
     let [mut a, b, mut c] = ["a", "b", "c"].map(|name| node(name, &secret));
@@ -69,7 +69,7 @@ async fn a_port_that_leads_to_another_node_later_takes_gossip_there() {
     assert_eq!(heard(&mut c).await.0, a.address);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gossip_without_a_target_finds_a_forwarded_node_again() {
     let secret = Secret::generate();
     let [a, mut b] = ["a", "b"].map(|name| node(name, &secret));
@@ -81,7 +81,7 @@ async fn gossip_without_a_target_finds_a_forwarded_node_again() {
     assert_eq!(a.peers.stats().dials, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_that_leads_to_the_node_itself_is_asked_for_others() {
     let secret = Secret::generate();
     let (mut a, _findings) = node_with_lifelines("a", &secret);
@@ -93,7 +93,7 @@ async fn a_service_that_leads_to_the_node_itself_is_asked_for_others() {
     a.up(&b.id).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_brings_its_nodes_together_whomever_it_leads_to_first() {
     let secret = Secret::generate();
     let (mut a, _findings) = node_with_lifelines("a", &secret);
@@ -109,7 +109,7 @@ async fn a_service_brings_its_nodes_together_whomever_it_leads_to_first() {
     assert_eq!(c.down(&a.id).await, LinkEnd::Left);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_cause_of_silence_is_found_out() {
     let secret = Secret::generate();
     let free = Setup::new("free", &secret).config.advertise;
@@ -144,7 +144,7 @@ async fn the_cause_of_silence_is_found_out() {
     futures_util::future::join_all(found).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refusal_is_the_cause_in_the_words_of_the_one_that_refuses() {
     let a = node("a", &Secret::generate());
     let other = node("b", &Secret::generate());
@@ -157,7 +157,7 @@ async fn a_refusal_is_the_cause_in_the_words_of_the_one_that_refuses() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_answers_at_last_is_no_longer_missed() {
     let secret = Secret::generate();
     let mut a = node("a", &secret);

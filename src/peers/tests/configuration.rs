@@ -12,21 +12,21 @@ async fn refusal_of(change: impl FnOnce(&mut PeersConfig)) -> (String, bool) {
     (reason.to_string(), fatal)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_cluster_name_is_refused_naming_both() {
     let (text, fatal) = refusal_of(|config| config.cluster = "prod".into()).await;
     assert_eq!(text, r#"your cluster is named "prod", ours "test""#);
     assert!(fatal);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_number_of_slots_is_refused_naming_both() {
     let (text, fatal) = refusal_of(|config| config.slots = 1024).await;
     assert_eq!(text, "your cluster has slots = 1024, ours has slots = 16384");
     assert!(fatal);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_with_other_copies_link() {
     let secret = Secret::generate();
     let mut two = node("two", &secret);
@@ -34,7 +34,7 @@ async fn nodes_with_other_copies_link() {
     link(&mut three, &mut two).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn versions_without_one_in_common_are_refused_naming_both() {
     let secret = Secret::generate();
     let mut old = Setup::new("old", &secret).with(|config| config.versions = 1..=1).start();
@@ -46,7 +46,7 @@ async fn versions_without_one_in_common_are_refused_naming_both() {
     assert!(old.linked().is_empty() && new.linked().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_can_not_hold_values_loses_its_link_and_is_told_why() {
     let secret = Secret::generate();
     let mut old = Setup::new("old", &secret).with(|config| config.versions = 3..=3).start();
@@ -62,7 +62,7 @@ async fn a_node_that_can_not_hold_values_loses_its_link_and_is_told_why() {
     old.up(&new.id).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_link_speaks_the_newest_version_that_both_ends_do() {
     for (one, other, common) in [(1..=2, 1..=1, 1), (1..=1, 1..=2, 1), (1..=2, 1..=3, 2)] {
         let secret = Secret::generate();
@@ -76,7 +76,7 @@ async fn a_link_speaks_the_newest_version_that_both_ends_do() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_accept_with_another_version_than_the_newest_in_common_is_refused() {
     // The lesser of two nodes waits for the other's accept before it sends its own.
     for name in ["a", "z"] {
@@ -105,7 +105,7 @@ async fn an_accept_with_another_version_than_the_newest_in_common_is_refused() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_difference_is_not_fatal_to_a_node_that_belongs_to_a_cluster() {
     let secret = Secret::generate();
     let [mut a, mut b] = mesh(["a", "b"], &secret).await;

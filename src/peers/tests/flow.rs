@@ -11,7 +11,7 @@ use orbweb_cores::ownership::audience::{Audience, PRESENT_BYTES_MAX, PRESENT_MAX
 use orbweb_cores::ownership::stream::{READ_BYTES_MAX, READ_LEN_MAX};
 use tokio::time::Instant;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn linked_nodes_exchange_frames_in_order_on_every_lane() {
     let secret = Secret::generate();
     let [mut a, mut b] = mesh(["a", "b"], &secret).await;
@@ -26,7 +26,7 @@ async fn linked_nodes_exchange_frames_in_order_on_every_lane() {
     assert!(status.received_frames >= 12000 && status.dropped == 0 && status.dialled, "{status:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_frame_goes_to_many_nodes() {
     let secret = Secret::generate();
     let [a, mut b, mut c] = mesh(["a", "b", "c"], &secret).await;
@@ -38,7 +38,7 @@ async fn one_frame_goes_to_many_nodes() {
     assert_eq!(a.peers.stats().unreachable, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_backlog_of_data_does_not_delay_control() {
     let secret = Secret::generate();
     let [a, mut b] = mesh(["a", "b"], &secret).await;
@@ -61,7 +61,7 @@ async fn a_backlog_of_data_does_not_delay_control() {
     assert!(before < 28, "{before} of 56 heavy frames came first");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_backlog_drops_says_so_and_blocks_nobody() {
     let secret = Secret::generate();
     let [a, b, mut c] = mesh(["a", "b", "c"], &secret).await;
@@ -76,7 +76,7 @@ async fn a_full_backlog_drops_says_so_and_blocks_nobody() {
     assert_eq!(a.peers.links().iter().map(|link| link.dropped).sum::<u64>(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_answer_of_the_largest_publications_crosses_a_link() {
     let secret = Secret::generate();
     let [a, mut b] = mesh(["a", "b"], &secret).await;
@@ -109,7 +109,7 @@ async fn a_full_answer_of_the_largest_publications_crosses_a_link() {
     assert_eq!(a.peers.stats().dropped, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_interest_of_a_crowd_crosses_a_link() {
     let secret = Secret::generate();
     let [a, mut b] = mesh(["a", "b"], &secret).await;
@@ -146,7 +146,7 @@ async fn the_interest_of_a_crowd_crosses_a_link() {
     assert_eq!(b.frames(1).await, [frame]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_frame_over_the_limit_is_an_error_of_its_sender() {
     let secret = Secret::generate();
     let [a, b] = mesh(["a", "b"], &secret).await;
@@ -154,7 +154,7 @@ async fn a_frame_over_the_limit_is_an_error_of_its_sender() {
     assert!(matches!(sent, Err(FrameError::TooLong { limit: FRAME_BYTES_MAX, .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_breaks_the_limit_loses_its_link_and_others_keep_theirs() {
     let secret = Secret::generate();
     let [mut evil, mut b, mut c] = mesh(["evil", "b", "c"], &secret).await;
@@ -170,7 +170,7 @@ async fn a_peer_that_breaks_the_limit_loses_its_link_and_others_keep_theirs() {
     c.quiet().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_out_of_reach_is_reached_through_another() {
     let secret = Secret::generate();
     let [mut a, mut b, mut c] = ["a", "b", "c"].map(|name| node(name, &secret));
@@ -185,7 +185,7 @@ async fn a_node_out_of_reach_is_reached_through_another() {
     assert!(b.events.try_recv().is_err(), "the node between saw a frame that is not for it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_was_relayed_once_is_not_relayed_again() {
     let secret = Secret::generate();
     let [a, mut b, mut c] = mesh(["a", "b", "c"], &secret).await;
@@ -199,7 +199,7 @@ async fn what_was_relayed_once_is_not_relayed_again() {
     c.quiet().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gossip_dials_an_unknown_address_and_names_its_sender() {
     let secret = Secret::generate();
     let [a, mut b] = ["a", "b"].map(|name| node(name, &secret));
@@ -214,7 +214,7 @@ async fn gossip_dials_an_unknown_address_and_names_its_sender() {
     assert_eq!(a.peers.stats().dials, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gossip_flows_while_a_core_reads_nothing() {
     let secret = Secret::generate();
     let mut a = node("a", &secret);
@@ -232,7 +232,9 @@ async fn gossip_flows_while_a_core_reads_nothing() {
     assert_eq!(b.numbers(10_000).await[&a.id.incarnation].len(), 10_000);
 }
 
-#[tokio::test]
+/// Only Linux has 127.0.0.2 on its loopback interface.
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
 async fn a_node_never_links_with_itself() {
     let secret = Secret::generate();
     let setup = Setup::at("a", &secret, "0.0.0.0:0".parse().unwrap());
@@ -249,7 +251,7 @@ async fn a_node_never_links_with_itself() {
     assert_eq!(a.peers.stats().refused, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_dial_each_other_at_once_settle_on_one_link() {
     let secret = Secret::generate();
     for _ in 0..10 {
@@ -265,7 +267,7 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_link() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_start_in_any_order_find_each_other() {
     let secret = Secret::generate();
     let mut a = node("a", &secret);
@@ -286,7 +288,7 @@ async fn nodes_that_start_in_any_order_find_each_other() {
     b.up(&a.id).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_closes_is_known_to_have_left() {
     let secret = Secret::generate();
     let [a, mut b] = mesh(["a", "b"], &secret).await;
@@ -297,7 +299,7 @@ async fn a_node_that_closes_is_known_to_have_left() {
     assert!(b.linked().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_node_is_lost_after_the_idle_timeout() {
     let secret = Secret::generate();
     let [a, mut b] = mesh(["a", "b"], &secret).await;
@@ -305,7 +307,7 @@ async fn a_silent_node_is_lost_after_the_idle_timeout() {
     assert_eq!(b.down(&a.id).await, LinkEnd::Silent);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_restarted_at_once_on_its_address_is_linked_again_at_once() {
     let secret = Secret::generate();
     let [mut a, mut b] = ["a", "b"].map(|name| node(name, &secret));
@@ -320,7 +322,7 @@ async fn a_node_restarted_at_once_on_its_address_is_linked_again_at_once() {
     assert!(took < Duration::from_millis(500), "{took:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_broken_link_is_dialled_again() {
     let secret = Secret::generate();
     let [mut a, mut b] = mesh(["a", "b"], &secret).await;
@@ -331,7 +333,7 @@ async fn a_broken_link_is_dialled_again() {
     b.up(&a.id).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn addresses_that_are_targets_no_more_are_not_dialled() {
     let secret = Secret::generate();
     let [mut a, mut b] = ["a", "b"].map(|name| node(name, &secret));
@@ -343,7 +345,7 @@ async fn addresses_that_are_targets_no_more_are_not_dialled() {
     assert_eq!(a.peers.stats().dials, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn up_and_down_take_turns_however_slowly_they_are_read() {
     let secret = Secret::generate();
     let mut b = node("b", &secret);

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use super::*;
 use crate::knock::knock;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nodes_answer_and_silent_ports_are_told() {
     let node = node("a", &Secret::generate());
     let mute = UdpSocket::bind("127.0.0.1:0").expect("a port");

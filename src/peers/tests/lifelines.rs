@@ -94,7 +94,7 @@ async fn closed(stream: &mut TcpStream) -> Vec<u8> {
     read
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn linked_nodes_have_one_lifeline_whoever_dialled_the_link() {
     let secret = Secret::generate();
     for (one, other) in [(1, 2), (2, 1)] {
@@ -104,7 +104,7 @@ async fn linked_nodes_have_one_lifeline_whoever_dialled_the_link() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_crashed_process_is_found_gone_from_both_ends_of_a_lifeline() {
     let secret = Secret::generate();
     for (one, other) in [(1, 2), (2, 1)] {
@@ -118,7 +118,7 @@ async fn a_crashed_process_is_found_gone_from_both_ends_of_a_lifeline() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lifeline_that_was_cut_finds_the_same_process_and_is_made_anew() {
     let secret = Secret::generate();
     for (one, other) in [(1, 2), (2, 1)] {
@@ -133,7 +133,7 @@ async fn a_lifeline_that_was_cut_finds_the_same_process_and_is_made_anew() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_process_behind_the_door_is_told_from_the_one_that_was_there() {
     let secret = Secret::generate();
     let (mut a, (b, door_of_b)) = (lined("a", 2, &secret), setup("b", 1, &secret));
@@ -145,7 +145,7 @@ async fn another_process_behind_the_door_is_told_from_the_one_that_was_there() {
     assert_eq!(a.finds().await, Finding { node: b.node.id.clone(), port, link_answers: true });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_door_that_is_shut_while_the_link_answers_is_no_sign_of_death() {
     let secret = Secret::generate();
     let (mut a, (b, shut)) = (lined("a", 2, &secret), setup("b", 1, &secret));
@@ -157,7 +157,7 @@ async fn a_door_that_is_shut_while_the_link_answers_is_no_sign_of_death() {
     assert_eq!((finding.port, finding.link_answers), (PortAnswer::Refused, true));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_door_behind_which_nobody_moves_says_nothing() {
     let secret = Secret::generate();
     // The kernel completes connections to every process that listens, even to a stopped one.
@@ -175,7 +175,7 @@ async fn a_door_behind_which_nobody_moves_says_nothing() {
     assert_eq!((finding.port, finding.link_answers), (PortAnswer::Unclear, true));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_listener_has_links_and_no_lifelines() {
     let secret = Secret::generate();
     let (mut a, mut b) = (lined("a", 1, &secret), node("b", &secret));
@@ -184,7 +184,7 @@ async fn a_node_without_a_listener_has_links_and_no_lifelines() {
     assert_eq!((a.lifelines(), a.found.try_recv().is_err()), (0, true));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stranger_is_told_nothing_closed_and_counted() {
     let secret = Secret::generate();
     let mut a = lined("a", 1, &secret);
@@ -203,7 +203,7 @@ async fn a_stranger_is_told_nothing_closed_and_counted() {
     assert_eq!(a.lifelines(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_source_that_proves_nothing_has_few_places_and_loses_them_in_time() {
     let secret = Secret::generate();
     let a = lined("a", 1, &secret);
@@ -225,7 +225,7 @@ async fn a_source_that_proves_nothing_has_few_places_and_loses_them_in_time() {
     a.counts(|stats| stats.lifelines_refused == HANDSHAKES_PER_SOURCE as u64).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_closes_leaves_no_lifeline_behind() {
     let secret = Secret::generate();
     let (mut a, mut b) = (lined("a", 1, &secret), lined("b", 2, &secret));

@@ -10,7 +10,7 @@ fn assert_names_both(reason: &Refusal, fatal: bool, older: &Node, newer: &Node) 
     assert!(text.contains(&newer.address.to_string()), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_newcomer_is_refused_while_the_older_answers() {
     let secret = Secret::generate();
     for peer in ["a", "z"] {
@@ -24,7 +24,7 @@ async fn a_newcomer_is_refused_while_the_older_answers() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_newcomer_is_refused_by_its_namesake_itself() {
     let secret = Secret::generate();
     let [mut older, mut peer] = mesh(["x", "a"], &secret).await;
@@ -35,7 +35,7 @@ async fn a_newcomer_is_refused_by_its_namesake_itself() {
     tokio::join!(older.quiet(), peer.quiet());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_older_stays_if_it_dials_the_newcomer() {
     let secret = Secret::generate();
     let [mut older, _peer] = mesh(["x", "a"], &secret).await;
@@ -47,7 +47,7 @@ async fn the_older_stays_if_it_dials_the_newcomer() {
     assert!(!fatal_to_older);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_newcomer_replaces_an_older_that_is_silent() {
     let secret = Secret::generate();
     for peer in ["a", "z"] {
@@ -65,7 +65,7 @@ async fn a_newcomer_replaces_an_older_that_is_silent() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_name_is_kept_by_a_node_whose_core_is_busy() {
     let secret = Secret::generate();
     let mut setup = Setup::new("x", &secret);

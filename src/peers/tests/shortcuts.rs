@@ -61,7 +61,7 @@ impl End {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn letters_of_any_length_cross_a_shortcut_both_ways() {
     let secret = Secret::generate();
     let (mut a, mut b) = (hasty(1, &[2], &secret), hasty(2, &[1], &secret));
@@ -76,7 +76,7 @@ async fn letters_of_any_length_cross_a_shortcut_both_ways() {
     assert_eq!((a.node.peers.stats().shortcuts, b.node.peers.stats().shortcuts), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shortcut_that_ends_is_made_anew() {
     let secret = Secret::generate();
     let (mut a, mut b) = (hasty(1, &[2], &secret), hasty(2, &[1], &secret));
@@ -89,7 +89,7 @@ async fn a_shortcut_that_ends_is_made_anew() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn both_nodes_must_want_a_shortcut() {
     let secret = Secret::generate();
     let (mut a, mut b) = (hasty(1, &[2], &secret), hasty(2, &[3], &secret));

@@ -19,7 +19,7 @@ impl Lines {
     fn record() -> (Self, tracing::subscriber::DefaultGuard) {
         let lines = Self::default();
         let subscriber = tracing_subscriber::fmt().with_writer(lines.clone()).with_ansi(false);
-        (lines, tracing::subscriber::set_default(subscriber.finish()))
+        (lines, crate::log_capture::start(subscriber.finish()))
     }
 
     fn with(&self, word: &str) -> Vec<String> {
@@ -46,7 +46,7 @@ impl<'a> MakeWriter<'a> for Lines {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wrong_secret_is_refused_counted_and_logged_once() {
     let (lines, _guard) = Lines::record();
     let secret = Secret::generate();
@@ -71,7 +71,7 @@ async fn a_wrong_secret_is_refused_counted_and_logged_once() {
     assert!(stats.retries >= 3, "{stats:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_round_of_restarts_changes_the_secret() {
     let (old, new) = (Secret::generate(), Secret::generate());
     let both = |name| {
@@ -91,7 +91,7 @@ fn with_files(name: &str, credentials: NodeCredentials, secret: &Secret) -> Node
     Setup::new(name, secret).with(|config| config.credentials = credentials).start()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn certificates_of_an_operator_link_nodes_of_one_secret() {
     let (authority, secret) = (Authority::new(), Secret::generate());
     let mut a = with_files("a", authority.credentials("a", true, &secret), &secret);
@@ -108,7 +108,7 @@ async fn certificates_of_an_operator_link_nodes_of_one_secret() {
     assert_eq!(d.refused().await.0, Refusal::Secret);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_the_certificate_of_another_does_not_start() {
     let (authority, secret) = (Authority::new(), Secret::generate());
     let setup = Setup::new("a", &secret)
@@ -120,7 +120,7 @@ async fn a_node_with_the_certificate_of_another_does_not_start() {
     assert_eq!(error.to_string(), r#"`tls.cert` is for node "b", this node is named "a""#);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hello_for_another_node_than_the_certificate_is_refused() {
     let secret = Secret::generate();
     let mut a = node("a", &secret);
@@ -156,7 +156,7 @@ impl ResolvesClientCert for NoCertificate {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dialler_without_a_certificate_is_refused() {
     /// QUIC's code for TLS's alert "certificate required" (RFC 8446, section 6).
     const CERTIFICATE_REQUIRED: u64 = 0x100 + 116;
@@ -184,7 +184,9 @@ async fn a_dialler_without_a_certificate_is_refused() {
     assert_eq!(a.peers.stats().refused, 1);
 }
 
-#[tokio::test]
+/// Only Linux has 127.0.0.2 on its loopback interface.
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
 async fn a_source_with_too_many_handshakes_is_turned_away_and_others_link() {
     let secret = Secret::generate();
     let mut a = node("a", &secret);
@@ -207,7 +209,7 @@ async fn a_source_with_too_many_handshakes_is_turned_away_and_others_link() {
     assert!(silent.iter().all(|connection| connection.close_reason().is_none()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_without_a_hello_is_closed_in_time() {
     let secret = Secret::generate();
     let mut a = node("a", &secret);
@@ -223,7 +225,7 @@ async fn a_connection_without_a_hello_is_closed_in_time() {
     assert!(a.linked().is_empty() && a.events.try_recv().is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_source_that_answers_no_retry_costs_no_more_than_that() {
     let secret = Secret::generate();
     let (mut a, b) = (node("a", &secret), node("b", &secret));
@@ -239,7 +241,7 @@ async fn a_source_that_answers_no_retry_costs_no_more_than_that() {
     a.quiet().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_goes_between_nodes_in_plain_text() {
     const WORD: &[u8] = b"a-word-that-nobody-else-may-read";
     let secret = Secret::generate();

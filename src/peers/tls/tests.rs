@@ -17,12 +17,12 @@ use tracing::subscriber::DefaultGuard;
 use super::{Keyring, Renewal};
 use crate::identity::{NodeCredentials, OperatorPem, Secret};
 use crate::protocol::contact::Target;
-use crate::protocol::ids::{Incarnation, NodeId};
+use crate::protocol::ids::NodeId;
 use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN, Refusal};
 use crate::{GossipQueues, PeerEvent, Peers, PeersConfig, udp};
 use authority::Authority;
 
-/// Longer than anything here takes, even on a busy machine.
+/// Longer than anything here takes on [`crate::stepped_clock`].
 const PATIENCE: Duration = Duration::from_secs(20);
 const DAY: u64 = 24 * 60 * 60;
 
@@ -45,9 +45,10 @@ struct Node {
 
 /// Starts a node with these certificate files, or without any.
 fn start(name: &str, secret: &Secret, files: Option<&OperatorPem>) -> Node {
+    crate::stepped_clock::start();
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let address = socket.local_addr().expect("a bound socket");
-    let id = NodeId { name: name.parse().unwrap(), incarnation: Incarnation(rand::random()) };
+    let id = NodeId { name: name.parse().unwrap(), incarnation: crate::tests::incarnation() };
     let config = PeersConfig {
         node: id.clone(),
         cluster: "test".into(),
@@ -103,7 +104,7 @@ impl Log {
         let writer = log.clone();
         let subscriber =
             tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone());
-        (log, tracing::subscriber::set_default(subscriber.finish()))
+        (log, crate::log_capture::start(subscriber.finish()))
     }
 
     /// Waits for a line with all these words.

@@ -42,7 +42,7 @@ async fn a_write_that_hangs_is_told_until_it_is_done() {
     let log = place.path().join("log");
     let writer = File::create(&log).expect("there is room");
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
-    let _guard = tracing::subscriber::set_default(subscriber);
+    let _guard = crate::log_capture::start(subscriber);
     let config = Config {
         data_dir: Some(place.path().join("data")),
         data_sync: Duration::ZERO,

@@ -14,7 +14,7 @@ async fn both_log(log: &Log, dialler: &mut Node, other: &Node, text: &str) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_date_of_a_certificate_is_named_whichever_node_dials() {
     let (secret, authority) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);
@@ -47,7 +47,7 @@ async fn said(dialler: &Node) -> String {
     timeout(PATIENCE, unreached).await.expect("a target that isn't reached")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_says_whose_certificate_is_bad() {
     let (secret, authority) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);
@@ -79,7 +79,7 @@ async fn a_node_says_whose_certificate_is_bad() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_foreign_authority_and_a_wrong_secret_are_told_apart() {
     let (secret, authority) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);
@@ -101,7 +101,7 @@ async fn a_foreign_authority_and_a_wrong_secret_are_told_apart() {
     both_log(&log, &mut c, &d, "your secret is not ours").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_log_warns_before_the_end_and_says_when_peers_refuse() {
     let (secret, authority) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);

@@ -3,7 +3,7 @@ use rcgen::{ExtendedKeyUsagePurpose, SanType};
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renewed_certificate_serves_new_links_and_old_ones_stay() {
     let (secret, authority) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);
@@ -34,7 +34,7 @@ async fn a_renewed_certificate_serves_new_links_and_old_ones_stay() {
     assert_eq!(a.peers.renew_certificates(&renewed).unwrap(), Renewal::Unchanged);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_bad_set_of_files_never_replaces_a_good_one() {
     let (secret, authority) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);
@@ -72,7 +72,7 @@ async fn a_bad_set_of_files_never_replaces_a_good_one() {
     a.peers.renew_certificates(&next).unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn authorities_are_exchanged_without_a_restart() {
     let (secret, old, new) = (Secret::generate(), Authority::new("old"), Authority::new("new"));
     TODAY.set(20_000);
@@ -88,7 +88,7 @@ async fn authorities_are_exchanged_without_a_restart() {
     b.linked_with(&a).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_expired_certificate_gives_way_to_any_that_can_be_read() {
     let (secret, authority) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);
@@ -97,7 +97,7 @@ async fn an_expired_certificate_gives_way_to_any_that_can_be_read() {
     assert_eq!(a.peers.certificates(), [("node", -100 * DAY as i64)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_certificate_of_an_ordinary_authority_will_do() {
     let (secret, root) = (Secret::generate(), Authority::new("root"));
     TODAY.set(20_000);

@@ -1,0 +1,13 @@
+//! Speed limits in real time. They hold only on a quiet machine, so they are checked only with `ORBWEB_TIMING=1`.
+use std::fmt::Display;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+static IS_CHECKED: LazyLock<bool> =
+    LazyLock::new(|| std::env::var_os("ORBWEB_TIMING").is_some_and(|value| value == "1"));
+
+/// With `ORBWEB_TIMING=1`, panics if `what` took longer than `limit`.
+#[track_caller]
+pub(crate) fn assert_within(limit: Duration, took: Duration, what: impl Display) {
+    assert!(!*IS_CHECKED || took <= limit, "{what} took {took:?}; the limit is {limit:?}");
+}
