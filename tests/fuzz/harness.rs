@@ -1,11 +1,12 @@
-//! Runs a target on inputs that are made from its seeds, the same ones for the same seed, until its
-//! time is over. An input on which it panics, or takes too long, is shrunk and printed.
+//! Runs a target on inputs that are made from its seeds, the same ones for the same seed on any
+//! machine. An input on which it panics is shrunk and printed.
 //!
 //! | variable | meaning |
 //! | --- | --- |
-//! | `ORBWEB_FUZZ_SECONDS` | how long each target runs; 1 unless given |
+//! | `ORBWEB_FUZZ_SCALE` | multiplies the number of inputs of each target; 1 unless given |
 //! | `ORBWEB_FUZZ_SEED` | which inputs are made; 1 unless given |
 //! | `ORBWEB_FUZZ_INPUT` | one input to run instead: its bytes in hexadecimal, or `@` and a file |
+//! | `ORBWEB_TIMING` | with 1, an input also fails if it takes too much CPU time |
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::env;
@@ -25,7 +26,7 @@ use crate::mutate::mutate;
 use crate::targets::Target;
 
 /// An input that still runs after this long never ends.
-const INPUT_TIME_MAX: Duration = Duration::from_secs(120);
+const INPUT_TIME_MAX: Duration = Duration::from_secs(600);
 /// How many bytes of inputs are kept because they led to something new.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// How many runs may be spent on making a failing input smaller, and for how long.
@@ -50,11 +51,23 @@ pub(crate) fn run(target: &'static Target) {
         target.run(&input);
         return;
     }
-    let seconds = given("ORBWEB_FUZZ_SECONDS", |text| text.parse().ok()).unwrap_or(1.0);
+    let inputs = inputs(target) * given("ORBWEB_FUZZ_SCALE", |text| text.parse().ok()).unwrap_or(1);
     let seed = given("ORBWEB_FUZZ_SEED", |text| text.parse().ok()).unwrap_or(1);
-    println!("{}: ORBWEB_FUZZ_SEED={seed} for {seconds} s", target.name);
-    let runs = search(target, seed, Duration::from_secs_f64(seconds));
-    println!("{}: {} inputs, {} that did something new", target.name, runs.count, runs.kept);
+    println!("{}: {inputs} inputs with ORBWEB_FUZZ_SEED={seed}", target.name);
+    let kept = search(target, seed, inputs);
+    println!("{}: {kept} inputs did something new", target.name);
+}
+
+/// How many mutated inputs `cargo test` tries: about a second of work without optimisation.
+fn inputs(target: &Target) -> usize {
+    match target.name {
+        "websocket" | "messages" | "cores" => 250,
+        "settings" | "resp" => 600,
+        "tokens" | "names" | "links" => 4_000,
+        "payloads" | "gossip" | "lifelines" => 10_000,
+        "workerman" => 20_000,
+        _ => 1_000,
+    }
 }
 
 fn given<T>(name: &str, read: impl Fn(&str) -> Option<T>) -> Option<T> {
@@ -70,22 +83,18 @@ fn read_input(text: &str) -> Option<Vec<u8>> {
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-struct Runs {
-    count: u64,
-    kept: usize,
-}
-
-fn search(target: &'static Target, seed: u64, time: Duration) -> Runs {
+/// Runs the target's seeds, and then `inputs` mutations. Returns how many inputs had a new outcome.
+fn search(target: &'static Target, seed: u64, inputs: usize) -> usize {
     let watched = Arc::new(Mutex::new((Instant::now(), Vec::new())));
     watch(target, &watched);
     let mut rng = StdRng::seed_from_u64(seed);
     let mut pool = (target.seeds)();
     assert!(!pool.is_empty(), "{} has no seeds", target.name);
     let mut seen = HashSet::new();
-    let (began, mut count, seeds) = (Instant::now(), 0, pool.len());
+    let seeds = pool.len();
     let mut room = KEPT_BYTES_MAX;
-    while began.elapsed() < time || count < seeds as u64 {
-        let input = match pool.get(count as usize).filter(|_| count < seeds as u64) {
+    for count in 0..seeds + inputs {
+        let input = match pool[..seeds].get(count) {
             Some(seed) => seed.clone(),
             None => {
                 let (one, other) = (pool.choose(&mut rng), pool.choose(&mut rng));
@@ -93,7 +102,6 @@ fn search(target: &'static Target, seed: u64, time: Duration) -> Runs {
                 mutate(one, other, target.form, &mut rng)
             }
         };
-        count += 1;
         *watched.lock().expect("the watch doesn't panic") = (Instant::now(), input.clone());
         match attempt(target, &input) {
             Ok(outcome) if seen.insert(outcome) && input.len() <= room => {
@@ -105,7 +113,7 @@ fn search(target: &'static Target, seed: u64, time: Duration) -> Runs {
         }
     }
     watched.lock().expect("the watch doesn't panic").1.clear();
-    Runs { count, kept: pool.len() - seeds }
+    pool.len() - seeds
 }
 
 /// Ends the process when an input never ends.

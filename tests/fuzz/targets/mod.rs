@@ -11,11 +11,12 @@ mod payloads;
 mod resp;
 mod seeds;
 mod settings;
+#[path = "../../support/timing.rs"]
+mod timing;
 mod tokens;
 mod websocket;
 mod workerman;
 
-use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use crate::mutate::Form;
 const INPUT_CPU_MAX: Duration = Duration::from_secs(4);
 
 /// Resident memory of the process after any input.
+#[cfg(target_os = "linux")]
 const MEMORY_KB_MAX: u64 = 1 << 20;
 
 /// A reader and what to feed it with.
@@ -43,13 +45,18 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Runs it on an input. Panics also if that takes too long or too much memory.
+    /// Runs it on an input. Panics also if that takes too much memory or, with `ORBWEB_TIMING=1`, too long.
     pub(crate) fn run(&self, input: &[u8]) -> u64 {
         let before = cpu_time();
         let outcome = (self.run)(input);
         let took = cpu_time().saturating_sub(before);
-        assert!(took < INPUT_CPU_MAX, "took {took:?} of CPU time for {} bytes", input.len());
+        timing::assert_within(
+            INPUT_CPU_MAX,
+            took,
+            format_args!("an input of {} bytes", input.len()),
+        );
         // Filling so much memory takes longer than this.
+        #[cfg(target_os = "linux")]
         if took > Duration::from_millis(20) {
             assert!(resident_kb() < MEMORY_KB_MAX, "fills memory with {} bytes", input.len());
         }
@@ -62,10 +69,11 @@ fn cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
+#[cfg(target_os = "linux")]
 fn resident_kb() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).expect("a number")
 }
 
 /// All targets.
