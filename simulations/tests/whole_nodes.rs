@@ -1,0 +1,39 @@
+//! A few fixed seeds of the simulation of whole nodes; `.ci/sim` runs all scenarios. Each run needs a process of its
+//! own. Only on Linux does all entropy of that process follow from the seed.
+#![cfg(target_os = "linux")]
+use std::process::Command;
+
+/// Runs a small cluster, because this build isn't optimised. Returns the fingerprint of the run.
+fn run(scenario: &str, seed: u64) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_simulations"))
+        .args(["--scenario", scenario, "--seed", &seed.to_string()])
+        .args(["--nodes", "3", "--clients", "6"])
+        .output()
+        .expect("cargo has built the program");
+    let [text, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "{text}{errors}");
+    let (_, fingerprint) = text.rsplit_once("fingerprint ").expect("the result of the run");
+    fingerprint.trim().to_owned()
+}
+
+#[test]
+fn one_seed_gives_one_trace() {
+    let first = run("smoke", 1);
+    assert_eq!(first, run("smoke", 1));
+    assert_ne!(first, run("smoke", 2));
+}
+
+#[test]
+fn the_guarantees_hold_when_owners_are_killed() {
+    run("kill_owner", 5);
+}
+
+#[test]
+fn the_guarantees_hold_in_a_rolling_restart() {
+    run("rolling_restart", 6);
+}
+
+#[test]
+fn the_guarantees_hold_when_a_node_is_cut_off() {
+    run("isolate_one", 7);
+}
