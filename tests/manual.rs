@@ -1,6 +1,6 @@
 //! Compares the manual with the code: log events that ask for attention, codes that clients see, and links
 //! between pages. `src/cli/tests/manual.rs` compares the tables of settings and limits. Compares translated pages
-//! (`*.zh.md`) with the English ones, too.
+//! (`*.zh.md`) with the English ones, and the version in the chart and the changelog with that of the program.
 use std::collections::BTreeSet;
 use std::fs::{read_dir, read_to_string};
 use std::path::{Path, PathBuf};
@@ -286,4 +286,27 @@ fn translations_have_what_the_english_pages_have() {
     }
     assert!(compared > 2, "only {compared} translations");
     assert!(wrong.is_empty(), "translations and English pages differ:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_chart_the_manifests_and_the_changelog_have_the_version_of_the_program() {
+    let version = env!("CARGO_PKG_VERSION");
+    let chart = page("docs/kubernetes/chart/Chart.yaml");
+    for key in ["version", "appVersion"] {
+        assert!(
+            chart.contains(&format!("\n{key}: {version}\n")),
+            "Chart.yaml: {key} isn't {version}"
+        );
+    }
+    for name in
+        ["docs/kubernetes/chart/values.yaml", "docs/kubernetes/orbweb.yaml", "docs/kubernetes.md"]
+    {
+        let text = page(name);
+        let words = text.split_whitespace().filter(|word| !word.contains("://"));
+        let tags = words.filter_map(|word| Some(word.split_once("orbweb:")?.1));
+        let tags: BTreeSet<&str> = tags.filter(|it| it.starts_with(char::is_numeric)).collect();
+        assert_eq!(tags, [version].into(), "{name}: the tags of the image");
+    }
+    let release = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
+    assert_eq!(headings(&page("CHANGELOG.md")).nth(1), Some(release), "CHANGELOG.md");
 }

@@ -190,6 +190,19 @@ fn health_checks_need_no_key() {
 }
 
 #[test]
+fn status_shows_the_version_of_each_node_during_an_upgrade() {
+    let mut nodes = [report("n1", "up", "aa"), report("n2", "up", "aa")];
+    nodes[1]["version"] = env!("CARGO_PKG_VERSION").into();
+    let asked = node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
+    let (code, text) = orbweb(&format!("status --node {asked} --api-key right")).expect("a table");
+    assert_eq!(code, ExitCode::SUCCESS);
+    // Releases up to 0.3 report 0.1.0.
+    for (name, version) in [("n1", "0.1.0"), ("n2", env!("CARGO_PKG_VERSION"))] {
+        assert!(text.lines().any(|row| row.starts_with(name) && row.contains(version)), "{text}");
+    }
+}
+
+#[test]
 fn a_node_that_does_not_answer_is_an_error() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = free.local_addr().expect("bound");
