@@ -7,7 +7,7 @@ _list:
 check:
     .ci/run fmt clippy doc lint
 
-# All tests, or a part: just test sdk -k recovery
+# The tests with real SDKs, or a part: just test sdk -k recovery
 test *part:
     .ci/test {{ part }}
 
@@ -38,3 +38,7 @@ docker:
 # Everything that a change must pass
 ci *stages:
     .ci/run {{ stages }}
+
+# The search for faults, and the checks that take long
+deep *stages:
+    .ci/deep {{ stages }}
