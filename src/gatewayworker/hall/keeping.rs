@@ -99,7 +99,8 @@ pub(in crate::gatewayworker) async fn entrust(
         // Both are cancel-safe.
         tokio::select! {
             () = changed.notified() => sleep(GATHER_PAUSE).await,
-            known = cluster.changed() => if known.is_err() { return },
+            // Without a mesh the list never changes, and its sender is gone.
+            Ok(()) = cluster.changed() => {}
         }
     }
 }
