@@ -197,6 +197,17 @@ impl Config {
                 self.listen
             ));
         }
+        for (key, address, other_key, other) in [
+            ("listen", listen, "admin_listen", self.admin_listen),
+            ("workers_listen", workers_listen, "admin_listen", self.admin_listen),
+            ("workers_listen", workers_listen, "listen", Some(self.listen)),
+        ] {
+            if let Some(other) = other.filter(|other| overlap(address, *other)) {
+                found.push(format!(
+                    "`gatewayworker.{key}` ({address}) needs another port than `{other_key}` ({other})"
+                ));
+            }
+        }
         if let Some(name) = &self.gatewayworker.namespace
             && !self.channels.namespaces.contains_key(name)
         {

@@ -7,7 +7,7 @@ use toml::Value;
 
 use super::check::overlap;
 use super::setting::{Raw, Setting};
-use super::{ByteSize, Config, HostPort, SecretText};
+use super::{ByteSize, Config, GatewayWorkerConfig, HostPort, SecretText};
 
 /// Shortest password of a port that other machines reach. They can try very many in a second.
 const PASSWORD_BYTES_MIN: usize = 16;
@@ -237,7 +237,13 @@ impl Config {
                     .to_owned(),
             );
         }
-        let others = [("listen", Some(self.listen)), ("admin_listen", self.admin_listen)];
+        let GatewayWorkerConfig { listen, workers_listen, .. } = self.gatewayworker;
+        let others = [
+            ("listen", Some(self.listen)),
+            ("admin_listen", self.admin_listen),
+            ("gatewayworker.listen", listen),
+            ("gatewayworker.workers_listen", listen.and(Some(workers_listen))),
+        ];
         let mut taken: Vec<_> =
             others.into_iter().filter_map(|(key, at)| Some((key, PortAddress::Tcp(at?)))).collect();
         for (protocol, address) in self.ports.open() {
