@@ -146,6 +146,10 @@ impl NodeSockets {
                 .with_context(|| format!("`mesh_listen`: cannot serve peers on {address} (UDP)"))
         });
         let (admin, peers) = (admin.transpose()?, peers.transpose()?);
+        if let Some(admin) = &admin {
+            let address = admin.local_addr()?;
+            tracing::info!(%address, "admin.listening");
+        }
         Ok(Self { listener, admin, certificate, peers })
     }
 
