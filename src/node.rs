@@ -61,6 +61,7 @@ use crate::tasks::{self, Broken};
 pub use crate::upkeep::token_keys::token_verifier;
 pub use clock::Clocks;
 pub use environment::{Environment, MeshSockets, Prepared, threads, workers};
+pub use gatewayworker::check_workers_address;
 pub use outbox::outbox_settings;
 pub use reload::{Reloads, Source};
 

@@ -1,6 +1,6 @@
 //! Binds the sockets for applications of GatewayWorker, and tells the part that serves them what it needs of the node.
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
@@ -10,7 +10,7 @@ use super::environment::listen;
 use super::post::Post;
 use super::shards::ShardMailboxes;
 use super::wiring::Ground;
-use crate::config::{self, Config};
+use crate::config::{self, Config, HostPort};
 use crate::gateway::socket::Listener;
 use crate::gatewayworker::bridge::{Rooms, Way};
 use crate::gatewayworker::{
@@ -53,9 +53,10 @@ impl GatewayWorkerSetup {
             clients: bind("listen", clients)?,
             workers: bind("workers_listen", config.workers_listen)?,
         };
+        let clients = sockets.clients.local_addr()?;
         let settings = GatewayWorkerSettings {
             node: told(config, sockets.workers.local_addr()?, mesh)?,
-            port: sockets.clients.local_addr()?.port(),
+            port: clients.port(),
             secret: config.secret.as_ref().map_or("", |secret| secret.expose()).to_owned(),
             binary: config.binary,
             pings: Pings {
@@ -111,6 +112,21 @@ pub(super) fn rooms(config: &Config) -> Option<Rooms> {
     let namespace = config.gatewayworker.namespace.clone()?;
     let message_bytes_max = config.bounds.message_bytes();
     Some(Rooms { namespace, channels: config.channels.clone(), message_bytes_max })
+}
+
+/// Checks that workers can be told an address, without a socket or a DNS lookup. A mesh address that only these
+/// would reveal is assumed to be IPv4.
+pub fn check_workers_address(config: &Config) -> anyhow::Result<()> {
+    let gatewayworker = &config.gatewayworker;
+    if gatewayworker.listen.is_none() {
+        return Ok(());
+    }
+    let mesh = config.mesh_address().map(|bound| {
+        let advertised = config.mesh_advertise.as_ref().map_or(Some(bound), HostPort::literal);
+        let known = advertised.filter(|address| !address.ip().is_unspecified());
+        known.unwrap_or((Ipv4Addr::LOCALHOST, 0).into())
+    });
+    told(gatewayworker, gatewayworker.workers_listen, mesh).map(drop)
 }
 
 /// The address that workers are told.

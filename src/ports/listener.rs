@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
+use rustix::fs::{Access, access};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
@@ -77,6 +78,20 @@ impl PortListener {
                     socket: ListeningSocket::Unix(socket),
                 })
             }
+        }
+    }
+
+    /// Checks that a Unix socket can be bound at `path`, and changes nothing. A socket that exists is no fault: it
+    /// belongs to a running node, or the next start removes it.
+    pub fn check_path(path: &Path) -> io::Result<()> {
+        SockAddr::unix(path)?;
+        match fs::symlink_metadata(path) {
+            Ok(file) if file.file_type().is_socket() => Ok(()),
+            Ok(_) => Err(io::Error::other("a file that isn't a socket has this path")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Ok(access(path.parent().unwrap_or(path), Access::WRITE_OK | Access::EXEC_OK)?)
+            }
+            Err(error) => Err(error),
         }
     }
 
