@@ -98,7 +98,7 @@ spec:
         app.kubernetes.io/instance: orbweb
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 09973871797cbbe7439ceb30a2f3f4ef5cfbfe91039d725f31705fea2f38f314
+        checksum/values: 0dcce1e60b722689720e1a025d35be2e9e37451f136c929fd82ab0741c12f439
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
