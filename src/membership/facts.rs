@@ -7,8 +7,8 @@ use std::str::FromStr;
 use thiserror::Error;
 use tokio::sync::watch;
 
-use super::quorum::{NAMES_MAX, Names};
 use crate::memory::Headroom;
+use crate::ownership::quorum::{NAMES_MAX, Names};
 use crate::ownership::view::{Awaited, Links, NameHash};
 use crate::protocol::ids::Incarnation;
 

@@ -11,8 +11,9 @@
 //! - [`roster`]: makes a snapshot from gossip and links. Pure, like its parts: [`stall`] (was this
 //!   process stalled?), [`liveness`] (which nodes are live), [`verdicts`] (which processes are
 //!   known to be gone), [`reunion`] (when lost members count again), [`links`] (what this node
-//!   reports of its links), [`view_tracker`] (which nodes are in the view), [`quorum`] (whether
-//!   this part of a cut cluster may serve), [`relay`] (which nodes are reached through others).
+//!   reports of its links), [`view_tracker`] (which nodes are in the view), [`relay`] (which nodes
+//!   are reached through others). It asks [`crate::ownership::quorum`] whether this part of a cut
+//!   cluster may serve.
 //! - [`seeds`]: the addresses of the seeds; [`probe`]: which addresses to try next; [`transport`]:
 //!   chitchat's socket; `live`: the nodes that chitchat calls live; `gossip`: the task.
 //! - [`lookout`]: turns a snapshot into what the cores get.
@@ -39,7 +40,6 @@ pub mod liveness;
 pub mod lookout;
 mod older;
 pub mod probe;
-pub mod quorum;
 pub mod relay;
 pub mod reunion;
 pub mod roster;

@@ -8,7 +8,6 @@ use super::config::MembershipConfig;
 use super::facts::MemberState;
 use super::links::LinkReport;
 use super::liveness::{Liveness, Sighting};
-use super::quorum::Quorum;
 use super::relay::relays;
 use super::reunion::Reunion;
 use super::seeds::Seeds;
@@ -17,6 +16,7 @@ use super::stall::StallGuard;
 use super::verdicts::Verdicts;
 use super::view_tracker::ViewTracker;
 use crate::config::Partition;
+use crate::ownership::quorum::{Quorum, QuorumSight};
 use crate::ownership::view::{Candidate, NameHash, View};
 use crate::protocol::contact::{Finding, Target};
 use crate::protocol::ids::{Incarnation, NodeId};
@@ -214,7 +214,13 @@ impl Roster {
         members: &[Arc<LiveMember>],
     ) -> bool {
         let Some(quorum) = &mut self.quorum else { return true };
-        let majority = quorum.observe(now, (self.me.id.incarnation, stalled), view, members);
+        let leaving = members.iter().filter(|member| member.facts.state == MemberState::Leaving);
+        let leaving: Vec<_> = leaving.map(|member| member.id.name.clone()).collect();
+        let gossiped: Vec<_> =
+            members.iter().map(|member| (member.id.incarnation, &member.facts.stable)).collect();
+        let me = self.me.id.incarnation;
+        let sight = QuorumSight { me, stalled, view, leaving: &leaving, gossiped: &gossiped };
+        let majority = quorum.observe(now, sight);
         if self.me.facts.stable != *quorum.stable() {
             Arc::make_mut(&mut self.me).facts.stable = quorum.stable().clone();
         }

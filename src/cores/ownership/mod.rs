@@ -98,7 +98,7 @@ pub mod validate;
 
 pub(crate) use across::claim::{Asking, Stake};
 pub use across::{copies, disk, pull, replay, restore, telling};
-pub use cluster::{outlook, placement, serving, view};
+pub use cluster::{outlook, placement, quorum, serving, view};
 pub use data::{holding, stream, user, values};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
 pub use slot::{attendance, audience, counts, headroom, journal, out, parked, replication};

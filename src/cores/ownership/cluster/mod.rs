@@ -2,6 +2,7 @@
 pub(crate) mod departures;
 pub mod outlook;
 pub mod placement;
+pub mod quorum;
 pub(crate) mod ranges;
 pub mod serving;
 pub mod view;

@@ -1,5 +1,5 @@
 //! Decides whether this node is in the part of a cut cluster that may serve, if `partition` is `majority`.
-//! Pure; the roster calls it.
+//! Membership tells it what the node sees. It reads no clock, and changes nothing but its own memory.
 //!
 //! Each member remembers the *stable membership*, and gossips it. A view may serve if it holds more than half
 //! of each stable membership that one of its members remembers. So a node that restarts in the smaller part
@@ -10,12 +10,9 @@
 //! go on counting until all members of the view remember the new one. Otherwise a member that remembers five
 //! nodes could serve with two others, while the rest goes on as three.
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use super::facts::MemberState;
-use super::snapshot::LiveMember;
-use crate::ownership::serving::STABLE_AFTER_MS;
-use crate::ownership::view::{NameHash, View};
+use crate::ownership::cluster::serving::STABLE_AFTER_MS;
+use crate::ownership::cluster::view::{NameHash, View};
 use crate::protocol::ids::{Incarnation, NodeName};
 use crate::protocol::time::Millis;
 
@@ -25,6 +22,21 @@ pub const NAMES_MAX: usize = 8_000;
 
 /// Names of nodes, sorted. Names, because a restarted node counts as the same one.
 pub type Names = Vec<NameHash>;
+
+/// The cluster as one node sees it at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct QuorumSight<'a> {
+    /// This node.
+    pub me: Incarnation,
+    /// Whether this node's own ticks come late. Its sight of the cluster may then be old.
+    pub stalled: bool,
+    /// The nodes that count for the placement.
+    pub view: &'a View,
+    /// The names of the nodes that have announced that they leave.
+    pub leaving: &'a [NodeName],
+    /// The stable memberships that each live node gossips.
+    pub gossiped: &'a [(Incarnation, &'a BTreeSet<Names>)],
+}
 
 /// Remembers the stable memberships of one node.
 #[derive(Clone, Debug, Default)]
@@ -40,24 +52,14 @@ impl Quorum {
         &self.stable
     }
 
-    /// Takes the view and the live members, and returns whether this node may serve. `stalled`: what it sees
-    /// may be old.
-    pub fn observe(
-        &mut self,
-        now: Millis,
-        (me, stalled): (Incarnation, bool),
-        view: &View,
-        members: &[Arc<LiveMember>],
-    ) -> bool {
-        let leaving = members.iter().filter(|member| member.facts.state == MemberState::Leaving);
-        let leaving = sorted(leaving.map(|member| &member.id.name));
+    /// Takes in what is seen, and returns whether this node may serve.
+    pub fn observe(&mut self, now: Millis, sight: QuorumSight<'_>) -> bool {
+        let QuorumSight { me, stalled, view, .. } = sight;
+        let leaving = sorted(sight.leaving.iter());
         let seen = sorted(view.members().iter().map(|member| &member.id.name));
         self.stable = without(&self.stable, &leaving);
-        let is_other = |member: &&Arc<LiveMember>| {
-            member.id.incarnation != me && view.contains(member.id.incarnation)
-        };
-        let others = members.iter().filter(is_other);
-        let others: Vec<_> = others.map(|it| without(&it.facts.stable, &leaving)).collect();
+        let others = sight.gossiped.iter().filter(|(node, _)| *node != me && view.contains(*node));
+        let others: Vec<_> = others.map(|(_, stable)| without(stable, &leaving)).collect();
         let counted: BTreeSet<Names> =
             others.iter().flatten().chain(&self.stable).cloned().collect();
         let known = counted.iter().map(Vec::len).sum::<usize>() + seen.len() <= NAMES_MAX;
@@ -112,7 +114,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::membership::tests::live_member;
+    use crate::ownership::cluster::view::Member;
+    use crate::protocol::ids::NodeId;
 
     /// Nodes whose names are one letter. Each hears what the others of its part gossip.
     struct Nodes {
@@ -133,21 +136,26 @@ mod tests {
                 self.quorums.iter().map(|(name, quorum)| (*name, quorum.stable.clone())).collect();
             let mut serving = String::new();
             for part in parts {
-                let member = |name: char| {
-                    let mut member = live_member(&name.to_string(), name as u128);
-                    member.facts.stable = told[&name].clone();
-                    let leaves = self.leaving.contains(name);
-                    member.facts.state =
-                        if leaves { MemberState::Leaving } else { MemberState::Up };
-                    Arc::new(member)
+                let id = |name: char| NodeId {
+                    name: name.to_string().parse().unwrap(),
+                    incarnation: Incarnation(name as u128),
                 };
-                let members: Vec<_> = part.chars().map(member).collect();
-                let up = members.iter().filter(|member| member.facts.state == MemberState::Up);
-                let view = View::new(up.map(|member| member.member()));
+                let (leaving, up): (Vec<char>, Vec<char>) =
+                    part.chars().partition(|name| self.leaving.contains(*name));
+                let leaving: Vec<NodeName> =
+                    leaving.into_iter().map(|name| id(name).name).collect();
+                let view = View::new(up.into_iter().map(|name| Member { id: id(name), weight: 1 }));
+                let gossiped: Vec<_> =
+                    part.chars().map(|name| (id(name).incarnation, &told[&name])).collect();
                 for name in part.chars() {
-                    let quorum = self.quorums.get_mut(&name).unwrap();
-                    let me = Incarnation(name as u128);
-                    if quorum.observe(self.now, (me, false), &view, &members) {
+                    let sight = QuorumSight {
+                        me: id(name).incarnation,
+                        stalled: false,
+                        view: &view,
+                        leaving: &leaving,
+                        gossiped: &gossiped,
+                    };
+                    if self.quorums.get_mut(&name).unwrap().observe(self.now, sight) {
                         serving.push(name);
                     }
                 }
