@@ -15,6 +15,7 @@ pub(crate) mod holders;
 pub(crate) mod in_order;
 pub(crate) mod jobs;
 pub(crate) mod kept;
+pub(crate) mod linearizable;
 pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod once;

@@ -1,0 +1,149 @@
+//! Searches for an order of the operations that explains all responses: the search of Wing and Gong, with Lowe's
+//! memoisation of the states that were visited.
+use std::collections::{HashSet, VecDeque};
+
+use anyhow::bail;
+
+use super::{Call, Completion, Operation, Response, Values};
+
+/// The search gives up after so many states. Each unknown operation that differs from all others may double them.
+const STATES_MAX: usize = 2_000_000;
+
+/// A prefix of an order.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Prefix {
+    /// All completed calls before this one are in it.
+    first_open: usize,
+    /// The later completed calls that are in it, sorted.
+    ahead: Vec<usize>,
+    /// How many of each group of unknown calls are in it.
+    unknown_used: Vec<usize>,
+    values: Values,
+}
+
+struct Search<'a> {
+    /// The calls that have a response, by the time of their invocation.
+    completed: Vec<&'a Call>,
+    /// Unknown writes, grouped by operation, and by the time of their invocation. Equal operations are
+    /// interchangeable, so only the first unused one of a group is tried.
+    unknown: Vec<Vec<&'a Call>>,
+}
+
+/// Fails unless the calls are linearizable.
+pub(super) fn linearize(calls: &[Call]) -> anyhow::Result<()> {
+    let search = Search::new(calls);
+    let unknown_used = vec![0; search.unknown.len()];
+    let empty = Prefix { first_open: 0, ahead: Vec::new(), unknown_used, values: Values::new() };
+    let mut longest = empty.clone();
+    let mut visited = HashSet::new();
+    // Most unknown operations never ran, so prefixes with fewer of them come first.
+    let mut queue = VecDeque::from([empty]);
+    while let Some(prefix) = queue.pop_front() {
+        if prefix.first_open == search.completed.len() {
+            return Ok(());
+        }
+        if !visited.insert(prefix.clone()) {
+            continue;
+        }
+        if prefix.len() > longest.len() {
+            longest = prefix.clone();
+        }
+        if visited.len() > STATES_MAX {
+            bail!("I18: {STATES_MAX} states don't explain that {}", search.obstacle(&longest));
+        }
+        search.extend(&prefix, &mut queue);
+    }
+    bail!("I18: not linearizable: {}", search.obstacle(&longest))
+}
+
+impl<'a> Search<'a> {
+    fn new(calls: &'a [Call]) -> Self {
+        let mut calls: Vec<&Call> = calls.iter().collect();
+        calls.sort_by_key(|call| call.invoked);
+        let mut search = Self { completed: Vec::new(), unknown: Vec::new() };
+        for call in calls {
+            match (&call.completion, &call.operation) {
+                (Completion::Ok(..), _) => search.completed.push(call),
+                (Completion::Refused, _) | (_, Operation::Read(_)) => {}
+                (Completion::Unknown, operation) => {
+                    match search.unknown.iter_mut().find(|it| it[0].operation == *operation) {
+                        Some(group) => group.push(call),
+                        None => search.unknown.push(vec![call]),
+                    }
+                }
+            }
+        }
+        search
+    }
+
+    /// The completed calls that may come next, and the earliest of their responses. No later invocation may come next.
+    fn candidates(&self, prefix: &Prefix) -> (Vec<usize>, u64) {
+        let (mut candidates, mut deadline) = (Vec::new(), u64::MAX);
+        for (number, call) in self.completed.iter().enumerate().skip(prefix.first_open) {
+            if call.invoked > deadline {
+                break;
+            }
+            if !prefix.ahead.contains(&number) {
+                deadline = deadline.min(returned(call));
+                candidates.push(number);
+            }
+        }
+        (candidates, deadline)
+    }
+
+    /// Queues the prefixes that have one more call.
+    fn extend(&self, prefix: &Prefix, queue: &mut VecDeque<Prefix>) {
+        let (candidates, deadline) = self.candidates(prefix);
+        for number in candidates.into_iter().rev() {
+            let (call, mut values) = (self.completed[number], prefix.values.clone());
+            let response = call.operation.run(&mut values);
+            if call.response().is_none_or(|(_, recorded)| *recorded != response) {
+                continue;
+            }
+            queue.push_front(prefix.with(number, values));
+            // A call that changes nothing is in no other call's way, so no other choice can be better.
+            if matches!(call.operation, Operation::Read(_)) || response == Response::Changed(false)
+            {
+                return;
+            }
+        }
+        for (group, calls) in self.unknown.iter().enumerate() {
+            let next = calls.get(prefix.unknown_used[group]);
+            let Some(call) = next.filter(|call| call.invoked <= deadline) else { continue };
+            let mut longer = prefix.clone();
+            call.operation.run(&mut longer.values);
+            longer.unknown_used[group] += 1;
+            if longer.values != prefix.values {
+                queue.push_back(longer);
+            }
+        }
+    }
+
+    /// Describes the response that a prefix can't get past.
+    fn obstacle(&self, prefix: &Prefix) -> String {
+        let calls = self.candidates(prefix).0.into_iter().map(|number| self.completed[number]);
+        let call = calls.min_by_key(|call| returned(call)).map(Call::to_string);
+        format!("{}, after the values were {:?}", call.unwrap_or_default(), prefix.values)
+    }
+}
+
+impl Prefix {
+    fn len(&self) -> usize {
+        self.first_open + self.ahead.len()
+    }
+
+    /// This prefix and one more completed call, which leaves these values.
+    fn with(&self, number: usize, values: Values) -> Self {
+        let (mut first_open, mut ahead) = (self.first_open, self.ahead.clone());
+        ahead.insert(ahead.partition_point(|other| *other < number), number);
+        while ahead.first() == Some(&first_open) {
+            ahead.remove(0);
+            first_open += 1;
+        }
+        Self { first_open, ahead, unknown_used: self.unknown_used.clone(), values }
+    }
+}
+
+fn returned(call: &Call) -> u64 {
+    call.response().map_or(u64::MAX, |(returned, _)| returned)
+}
