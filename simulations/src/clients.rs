@@ -9,6 +9,7 @@ use orbweb::protocol::user::UserChange;
 use crate::checkers::attendance::Person;
 use crate::checkers::events::Ids;
 use crate::checkers::jobs::QueuedJobs;
+use crate::checkers::linearizable::ValueHistory;
 use crate::checkers::removed::Removals;
 use crate::checkers::reported::Reported;
 use crate::checkers::users::Writes;
@@ -57,6 +58,8 @@ pub(crate) enum Asked {
     Read { channel: Channel, acknowledged: usize, at: u64 },
     /// Something about values.
     Shared(Sharing),
+    /// An operation in one of the recorded histories of values.
+    Recorded { history: usize, call: usize },
 }
 
 /// A request about values. `least` is the highest number that its counter was known to have when it began.
@@ -163,6 +166,8 @@ pub(crate) struct Clients {
     pub(crate) locks: BTreeMap<usize, SharedLock>,
     pub(crate) lasting: LastingValues,
     pub(crate) jobs: QueuedJobs,
+    /// Operations on values that are checked for linearizability.
+    pub(crate) histories: BTreeMap<usize, ValueHistory>,
     /// Histories that are removed.
     pub(crate) removals: Removals,
     /// The events that the operator's backend was told.

@@ -3,6 +3,7 @@
 //! In reading order: [`simulate`] is the program of the first two. `world` runs the cores under a virtual
 //! clock, and `cluster` runs whole nodes under one. `closings` runs the part that tells applications of
 //! GatewayWorker who is gone, and `bus` the part that carries messages between processes. `rosters` measures membership.
+//! `plans` enumerates short plans of faults for the cores.
 //! [`chaos`] is the program of the third: real processes of the shipped binary.
 //! `checkers` has one file for each promise.
 #![expect(clippy::print_stdout, reason = "the report of a run goes to the terminal")]
@@ -20,6 +21,7 @@ mod network;
 mod options;
 mod outcome;
 mod parallel;
+mod plans;
 mod rosters;
 mod scenario;
 mod shrink;

@@ -43,9 +43,14 @@ pub(crate) fn copies(seen: &[Seen]) -> u8 {
 }
 
 /// The view of a node that sees these nodes.
-fn view(seen: &[Seen]) -> View {
+pub(crate) fn view(seen: &[Seen]) -> View {
     let up = seen.iter().filter(|s| s.state == State::Up);
     View::new(up.map(|seen| Member { id: seen.id.clone(), weight: 1 }))
+}
+
+/// The names of those among these nodes that leave.
+pub(crate) fn leaving(seen: &[Seen]) -> Vec<NodeName> {
+    seen.iter().filter(|s| s.state == State::Leaving).map(|s| s.id.name.clone()).collect()
 }
 
 /// Whether a node that sees these nodes may serve, by the gate that nodes ship with.
@@ -53,15 +58,13 @@ pub(crate) fn serving(
     gate: &mut ServingGate,
     seen: &[Seen],
     (me, seeded): (&NodeId, bool),
-    (repaired, stalled): (bool, bool),
+    (repaired, stalled, majority): (bool, bool, bool),
     now: Millis,
 ) -> Serving {
-    let leaving = seen.iter().filter(|s| s.state == State::Leaving);
-    let leaving: Vec<NodeName> = leaving.map(|s| s.id.name.clone()).collect();
+    let leaving = leaving(seen);
     let linked = seen.iter().any(|s| s.id != *me && s.state != State::Dead);
     let view = view(seen);
     let (copies, view, leaving) = (copies(seen), &view, &leaving[..]);
-    let majority = true;
     gate.observe(now, Sight { copies, view, seeded, linked, stalled, repaired, majority, leaving })
 }
 

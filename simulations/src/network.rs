@@ -49,6 +49,8 @@ pub(crate) struct Network {
     mute: BTreeSet<Incarnation>,
     deaf: BTreeSet<Incarnation>,
     isolated: BTreeSet<Incarnation>,
+    /// The part of the network that each node is in; 0 if it isn't listed.
+    parts: BTreeMap<Incarnation, usize>,
     harm: Harm,
 }
 
@@ -73,6 +75,7 @@ impl Network {
             mute: BTreeSet::new(),
             deaf: BTreeSet::new(),
             isolated: BTreeSet::new(),
+            parts: BTreeMap::new(),
             harm: Harm::default(),
         }
     }
@@ -103,6 +106,16 @@ impl Network {
     /// Whether nothing passes between a node and all others.
     pub(crate) fn is_isolated(&self, node: Incarnation) -> bool {
         self.isolated.contains(&node)
+    }
+
+    /// Puts a node into a part of the network. Nothing passes between different parts.
+    pub(crate) fn place(&mut self, node: Incarnation, part: usize) {
+        self.parts.insert(node, part);
+    }
+
+    /// Whether two nodes are in different parts.
+    pub(crate) fn are_apart(&self, one: Incarnation, other: Incarnation) -> bool {
+        self.parts.get(&one).unwrap_or(&0) != self.parts.get(&other).unwrap_or(&0)
     }
 
     /// From now on, everything that this node sends is lost.
@@ -155,7 +168,7 @@ impl Network {
             return Ok(vec![]);
         }
         let apart = [from, to].iter().any(|node| self.isolated.contains(node));
-        if lost || apart || self.cut.contains(&(from, to)) {
+        if lost || apart || self.are_apart(from, to) || self.cut.contains(&(from, to)) {
             self.harm.lost += 1;
             return Ok(vec![]);
         }

@@ -8,6 +8,7 @@ use clap::{Parser, value_parser};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::plans::plan::{Cluster, Plan, STEPS_MAX};
 use crate::scenario::Scenario;
 
 /// How many whole nodes there may be. Three is the least with a node between two others.
@@ -20,6 +21,9 @@ const BLACKOUTS_MS: u64 = 15_000;
 const ISOLATION_MS: u64 = 8_000;
 /// Clients of whole nodes.
 const CLIENTS: Range<u64> = 1..201;
+
+/// How many steps enumerated plans may have.
+const DEPTHS: Range<u64> = 1..STEPS_MAX as u64 + 1;
 
 /// Simulations of Orbweb's cores.
 #[derive(Parser, Debug)]
@@ -51,6 +55,19 @@ pub(crate) struct Arguments {
     /// Measure the cores of clusters of these sizes, without faults: 3,10,30,100.
     #[arg(long, value_delimiter = ',', value_parser = sized(GROWTH), value_name = "NODES")]
     pub(crate) scale: Vec<usize>,
+    /// Run enumerated plans of faults on values, with up to so many steps.
+    #[arg(long, value_parser = sized(DEPTHS), value_name = "DEPTH", num_args = 0..=1)]
+    #[arg(default_missing_value = "3", conflicts_with_all = ["scenario", "whole", "seed", "minutes"])]
+    pub(crate) plans: Option<usize>,
+    /// The most plans of each length for each cluster. `--from 1` runs the next so many.
+    #[arg(long, default_value_t = 60, requires = "plans", value_name = "PLANS")]
+    pub(crate) sample: u64,
+    /// Go on after plans that fail, and print how many show each anomaly.
+    #[arg(long, requires = "plans")]
+    pub(crate) keep_going: bool,
+    /// Run one plan: '3 majority: cut a 6s inside; +pause b 15s both'.
+    #[arg(long, conflicts_with_all = ["scenario", "whole", "plans"])]
+    pub(crate) plan: Option<Plan>,
     /// Print the names of the rules that can be switched off.
     #[arg(long)]
     pub(crate) rules: bool,
@@ -151,6 +168,10 @@ pub(crate) struct Swarm {
     pub(crate) share_every_ms: u64,
     /// Milliseconds between two times that nodes are cut off alone; 0 = never.
     pub(crate) isolate_every_ms: u64,
+    /// Whether the network may split into parts, and faults may overlap and last long. All nodes are seeds then.
+    pub(crate) splits: bool,
+    /// Whether `partition` is `majority`.
+    pub(crate) majority: bool,
 }
 
 impl Swarm {
@@ -211,6 +232,8 @@ impl Swarm {
             waits_for_disks: maybe(of(&[Scenario::Blackouts], 0.5), 1..2) > 0,
             share_every_ms: 0,
             isolate_every_ms: 0,
+            splits: false,
+            majority: false,
         };
         // In `crashes` all positions must be recovered. So a client that looks for a node mustn't miss more
         // of a channel than one answer carries.
@@ -247,6 +270,25 @@ impl Swarm {
             read_every_ms: 0,
             roam_every_ms: 0,
             ..drawn
+        }
+    }
+
+    /// A cluster with one slot and a fast network that loses nothing. Only its plan causes faults.
+    pub(crate) fn for_plan(Cluster { nodes, majority, disks }: Cluster) -> Self {
+        Self {
+            scenario: if disks { Scenario::Blackouts } else { Scenario::Crashes },
+            nodes,
+            majority,
+            waits_for_disks: disks,
+            splits: true,
+            slots: 1,
+            copies: 2,
+            copies_vary: false,
+            latency_ms: 5,
+            idle_ms: 900,
+            people: 0,
+            channels: 0,
+            ..Self::draw(Scenario::Moves, 0)
         }
     }
 

@@ -12,6 +12,7 @@ use crate::closings;
 use crate::options::{Arguments, Swarm};
 use crate::outcome::Outcome;
 use crate::parallel::{self, Failed};
+use crate::plans;
 use crate::scenario::Scenario;
 use crate::shrink;
 use crate::whole;
@@ -36,6 +37,12 @@ pub fn main() -> ExitCode {
     }
     if arguments.shrink {
         return told(shrink::shrink(&arguments));
+    }
+    if let Some(plan) = &arguments.plan {
+        return told(plans::replay(plan, &arguments));
+    }
+    if let Some(depth) = arguments.plans {
+        return told(plans::run_all(depth, &arguments));
     }
     if !arguments.scale.is_empty() {
         return told(scale(&arguments));

@@ -7,7 +7,8 @@
 //! die. [`blackouts`]: when all lose their power. [`disks`]: what is written to their disks. [`traffic`]: what clients
 //! do. [`told`]: what clients are told. [`people`]: users who come and go. [`backend`]: who is told of them.
 //! [`removals`]: histories that are removed. [`sharing`]: processes that share values. [`isolation`]: nodes that are cut
-//! off alone. [`timeline`]: the log of a run.
+//! off alone. [`splits`]: parts of the network. [`majority`]: which part may serve. [`observer`]: which parts did.
+//! [`recorded`]: histories of values. [`scripted`]: a run whose faults a plan dictates. [`timeline`]: the log of a run.
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
@@ -43,11 +44,16 @@ mod disks;
 mod faults;
 pub(crate) mod growth;
 mod isolation;
+mod majority;
 mod memory;
 mod nodes;
+mod observer;
 mod people;
+mod recorded;
 mod removals;
+pub(crate) mod scripted;
 mod sharing;
+mod splits;
 pub(crate) mod timeline;
 mod told;
 mod traffic;
@@ -57,6 +63,8 @@ use crashes::{Amid, RESTART_MS};
 use disks::Disks;
 use growth::Sent;
 use nodes::Node;
+use observer::Observer;
+use splits::Parts;
 use timeline::Timeline;
 
 /// After the faults, everything must be where it belongs within this time: ten intervals of gossip, and 5 s.
@@ -117,6 +125,9 @@ enum Due {
     Pause,
     Resume(Incarnation),
     Unsee(Incarnation, Incarnation),
+    /// A node finds out whether it hears another one.
+    Notice(Incarnation, Incarnation),
+    Observe,
     LinksEnd(Incarnation),
     LinksBegin(Incarnation),
     LookAtHoldings,
@@ -147,6 +158,10 @@ pub(crate) struct World {
     /// Whether to check each step of each node. Off where the cost of a step is measured: there, [`growth`] says what
     /// nodes learn.
     checks: bool,
+    /// Whether syncs fail at times, and disks are read again and compared.
+    checks_disks: bool,
+    /// The time between two ticks of a node. It is longer than usual while a plan waits for minutes.
+    tick_ms: u64,
     clients: Clients,
     /// The channels that outlast the run.
     channels: BTreeMap<Slot, Vec<Channel>>,
@@ -162,6 +177,8 @@ pub(crate) struct World {
     outcasts: BTreeSet<Incarnation>,
     /// Nodes that are cut off from all others, and run.
     alone: BTreeSet<Incarnation>,
+    parts: Parts,
+    observer: Observer,
     /// How many nodes have died since all copies were there.
     missing: u8,
     /// The work amid which a second node may die while a copy is missing.
@@ -195,6 +212,8 @@ impl World {
             network: Network::new(swarm),
             sent: Sent::default(),
             checks: true,
+            checks_disks: true,
+            tick_ms: TICK_MS,
             clients: Clients::default(),
             channels,
             promises: Promises::default(),
@@ -205,6 +224,8 @@ impl World {
             dead: Vec::new(),
             outcasts: BTreeSet::new(),
             alone: BTreeSet::new(),
+            parts: Parts::default(),
+            observer: Observer::default(),
             missing: 0,
             worst: None,
             doubted: None,
@@ -339,6 +360,11 @@ impl World {
             Due::Mend(from, to) => self.mend(from, to),
             Due::Resume(node) => self.resume(node),
             Due::Unsee(by, whom) => self.unsee(by, whom),
+            Due::Notice(by, whom) => self.notice(by, whom),
+            Due::Observe => {
+                self.observe_copies();
+                Ok(())
+            }
             Due::LinksEnd(node) => {
                 self.links_end(node);
                 Ok(())
@@ -421,7 +447,7 @@ impl World {
         let Some(ticking) = self.nodes.get_mut(&node) else { return Ok(()) };
         ticking.ticks += 1;
         let looks = ticking.ticks.is_multiple_of(LOOK_TICKS);
-        self.plan(Due::Tick(node), TICK_MS);
+        self.plan(Due::Tick(node), self.tick_ms);
         self.tell(node, Event::Tick)?;
         if !looks {
             return Ok(());

@@ -6,7 +6,7 @@ use std::ops::Range;
 use rand::Rng;
 
 use orbweb::api::{NodeReport, NodeState};
-use orbweb::config::Config;
+use orbweb::config::{Config, Partition};
 use orbweb::data_dir::FolderContents;
 use orbweb::ownership::replay::OnDisk;
 use orbweb::protocol::channel::Channel;
@@ -15,7 +15,7 @@ use orbweb::upkeep::enough::Enough;
 use orbweb::upkeep::recovery::{RecoveryStep, step};
 
 use super::disks::{SYNC_MS, SYNCS_MS};
-use super::{Due, World};
+use super::{Due, Node, World};
 use crate::checkers::epochs::Epochs;
 use crate::checkers::{disks, kept};
 use crate::disk::Disk;
@@ -152,6 +152,12 @@ impl World {
         Ok(())
     }
 
+    /// One node has lost its power, whether it ran or still waited for others.
+    pub(super) fn power_off(&mut self, number: usize) {
+        self.power.waiting.remove(&number);
+        self.cut_off(number);
+    }
+
     /// A node has power again, and reads its disk.
     pub(super) fn power_on(&mut self, number: usize) -> anyhow::Result<()> {
         let FolderContents { kept, damaged, .. } =
@@ -169,15 +175,20 @@ impl World {
             NodeReport { state, lived_ms: Some(lived_ms), ..silent }
         };
         let lived_ms = self.power.lived_ms(self.now);
-        let waiting = self.power.waiting.iter();
+        let is_near = |other: usize| self.parts.of(other) == self.parts.of(number);
+        let waiting = self.power.waiting.iter().filter(|(other, _)| is_near(**other));
         let waiting = waiting.map(|(n, it)| report(*n, NodeState::Joining, it.kept.lived_ms));
-        let running = self.nodes.values().map(|node| match node.state {
+        let is_silent = |node: &Node| self.swarm.splits && node.paused.is_some();
+        let running = self.nodes.values().filter(|node| is_near(node.number) && !is_silent(node));
+        let running = running.map(|node| match node.state {
             State::Joining => report(node.number, NodeState::Joining, lived_ms),
             _ => report(node.number, NodeState::Up, lived_ms),
         });
         let reports: Vec<NodeReport> = waiting.chain(running).collect();
         let (name, patient) = (node_id(number, 0).name, self.now < since + WAIT_MS);
-        let enough = Enough::of(&Config { copies: self.swarm.copies, ..Config::default() });
+        let partition = if self.swarm.majority { Partition::Majority } else { Partition::Serve };
+        let enough =
+            Enough::of(&Config { copies: self.swarm.copies, partition, ..Config::default() });
         match step(&name, (kept.lived_ms, &kept.members), &reports, (patient, enough)) {
             RecoveryStep::Wait(_) => {
                 self.plan(Due::Recover(number), LOOK_MS);

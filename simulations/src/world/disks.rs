@@ -79,7 +79,7 @@ impl World {
     /// Writes what is new to the disk of a node, as it does from time to time.
     pub(super) fn sync(&mut self, node: Incarnation) -> anyhow::Result<()> {
         if self.nodes.contains_key(&node) {
-            self.plan(Due::Sync(node), SYNC_MS);
+            self.plan(Due::Sync(node), SYNC_MS.max(self.tick_ms));
             self.write(node)?;
         }
         Ok(())
@@ -114,6 +114,7 @@ impl World {
             ownership.write_anew(log.oldest());
         }
         let fails = self.swarm.waits_for_disks
+            && self.checks_disks
             && self.disks.full != Some(number)
             && self.random.random_ratio(1, FAILS_EVERY);
         self.disks.all[&number].set_fault(fails.then_some(Fault::BrokenOnce));
@@ -132,7 +133,7 @@ impl World {
             }
         }
         let is_sound = !fails && self.disks.full != Some(number);
-        if self.disks.syncs.is_multiple_of(READ_EVERY) && is_sound {
+        if self.disks.syncs.is_multiple_of(READ_EVERY) && is_sound && self.checks_disks {
             let FolderContents { kept, damaged, .. } =
                 FolderContents::read(&self.disks.all[&number])?;
             anyhow::ensure!(damaged.is_empty() || self.power.was_off(), "damaged: {damaged:?}");

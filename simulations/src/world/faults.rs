@@ -5,6 +5,7 @@ use orbweb::delivery::event::Event;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::peer::Lane;
 
+use super::splits::NOTICED_MS;
 use super::{Due, World};
 use crate::membership::{Seen, State};
 use crate::scenario::Scenario;
@@ -119,6 +120,17 @@ impl World {
         }
     }
 
+    /// Pauses a node for longer than the others need to notice it.
+    pub(super) fn pause_until_resumed(&mut self, whom: Incarnation) {
+        let Some(node) = self.nodes.get_mut(&whom) else { return };
+        node.paused.get_or_insert_default();
+        self.log(format_args!("{whom:?} pauses"));
+        self.plan(Due::LinksEnd(whom), self.swarm.idle_ms);
+        for by in self.nodes.keys().copied().filter(|by| *by != whom).collect::<Vec<_>>() {
+            self.plan_notice(by, whom, NOTICED_MS);
+        }
+    }
+
     pub(super) fn resume(&mut self, node: Incarnation) -> anyhow::Result<()> {
         let Some(waiting) = self.nodes.get_mut(&node).and_then(|node| node.paused.take()) else {
             return Ok(());
@@ -133,7 +145,8 @@ impl World {
         }
         self.look(node, true)?;
         // Nodes that took it for dead see it soon, and count on it again after a while.
-        let Some(back) = self.nodes.get(&node).map(|node| node.seen_as(State::Up)) else {
+        let Some(back) = self.nodes.get(&node).map(|node| node.seen_as(node.state.min(State::Up)))
+        else {
             return Ok(());
         };
         for by in self.nodes.keys().copied().filter(|by| *by != node).collect::<Vec<_>>() {

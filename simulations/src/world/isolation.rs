@@ -7,14 +7,13 @@ use rand::Rng;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::time::GIVEN_UP_MS;
 
+use super::splits::NOTICED_MS;
 use super::{Due, World};
 
 /// How long most nodes are cut off.
 const SHORT_MS: Range<u64> = 300..2_500;
 /// Some come back just when their gateways give up the first of the operations that wait.
 const LONG_MS: Range<u64> = GIVEN_UP_MS - 200..GIVEN_UP_MS + 300;
-/// Nodes notice the silence of another after this time.
-const NOTICED_MS: Range<u64> = 500..800;
 
 impl World {
     /// Cuts off one node, or two each by itself, if all is well with the cluster.

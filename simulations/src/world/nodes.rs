@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use rand::Rng;
 
 use orbweb::delivery::core::Core;
-use orbweb::delivery::event::{Action, Ask, Event, Reply, Request, RequestId, Sending};
+use orbweb::delivery::event::{Action, Ask, Event, Reply, Request, RequestId, Sending, TICK_MS};
 use orbweb::membership::stall::StallGuard;
 use orbweb::ownership::replay::OnDisk;
 use orbweb::ownership::serving::{Degraded, Serving, ServingGate};
@@ -16,6 +16,8 @@ use orbweb::protocol::value::{ValueAnswer, ValueQuery};
 
 use super::backend::wanted;
 use super::faults::LONGEST_PAUSE_MS;
+use super::majority::Majority;
+use super::splits::NOTICED_MS;
 use super::{Due, World};
 use crate::checkers::holders::{self, Held};
 use crate::clients::Gone;
@@ -39,6 +41,7 @@ pub(super) struct Node {
     /// The states in which this node believes others to be.
     pub(super) seen: BTreeMap<Incarnation, Seen>,
     pub(super) gate: ServingGate,
+    pub(super) majority: Majority,
     /// Whether it was given a seed.
     seeded: bool,
     /// The last word of its gate; `told` is the last that the node has heard.
@@ -84,7 +87,9 @@ impl World {
         }
         let gate = ServingGate::new(Degraded::Half);
         let state = if first { State::Up } else { State::Joining };
+        self.network.place(node, self.parts.of(number));
         let heard = self.nodes.values().filter(|n| !self.outcasts.contains(&n.id.incarnation));
+        let heard = heard.filter(|n| !self.network.are_apart(node, n.id.incarnation));
         // A new node doesn't see a node whose links ended because it was paused for long. It sees that node a
         // moment after it goes on.
         let (isolated, seen): (Vec<&Node>, Vec<&Node>) =
@@ -96,7 +101,7 @@ impl World {
             seen.into_iter().map(|n| (n.id.incarnation, as_seen(n))).collect();
         seen.insert(node, Seen { id: id.clone(), state, copies });
         self.log(format_args!("{id} starts, set to {copies} copies"));
-        let (seeded, allowed, told) = (!first, None, None);
+        let (seeded, allowed, told) = (!first || self.swarm.splits, None, None);
         let (ticks, paused, stall) = (0, None, StallGuard::new(GOSSIP_MS));
         let new = Node {
             id,
@@ -106,6 +111,7 @@ impl World {
             copies,
             seen,
             gate,
+            majority: Majority::default(),
             seeded,
             allowed,
             told,
@@ -124,6 +130,12 @@ impl World {
         for seen in late {
             let wait = self.random.random_range(300..600);
             self.plan(Due::Learn { by: node, seen }, wait);
+        }
+        if self.swarm.splits {
+            let paused = self.nodes.iter().filter(|(_, it)| it.paused.is_some());
+            for whom in paused.map(|(whom, _)| *whom).collect::<Vec<_>>() {
+                self.plan_notice(node, whom, NOTICED_MS);
+            }
         }
         self.look(node, true)?;
         Ok(node)
@@ -149,8 +161,11 @@ impl World {
         let alive = self.nodes.get(&seen.id.incarnation).map(|n| n.state);
         let whom = seen.id.incarnation;
         let outcast = |node| self.outcasts.contains(&node);
-        let is_apart =
-            seen.state != State::Dead && [by, whom].iter().any(|it| self.alone.contains(it));
+        let is_alone = [by, whom].iter().any(|it| self.alone.contains(it));
+        // A node that leaves runs until the others know it. Here it exits as soon as it is drained.
+        let has_left = seen.state == State::Leaving && !self.network.are_apart(by, whom);
+        let is_silent = self.swarm.splits && !self.hears(by, whom) && !has_left;
+        let is_apart = seen.state != State::Dead && (is_alone || is_silent);
         if by != whom
             && (is_apart || self.network.is_deaf(by) || outcast(whom) && seen.state != State::Dead)
         {
@@ -173,12 +188,19 @@ impl World {
         if node.paused.is_some() || node.state == State::Joining && self.power.holds_back() {
             return Ok(());
         }
-        let stalled = node.stall.observe(Millis(self.now));
+        // Ticks that are rare on purpose are no stall.
+        let stalled = self.tick_ms == TICK_MS && node.stall.observe(Millis(self.now));
+        if self.tick_ms != TICK_MS {
+            node.stall = StallGuard::new(GOSSIP_MS);
+        }
         let seen: Vec<Seen> = node.seen.values().cloned().collect();
+        let majority = self.has_majority(by, &seen, stalled);
+        let Some(node) = self.nodes.get_mut(&by) else { return Ok(()) };
         let status = node.core.status();
         let repaired = status.slots_claiming == 0 && status.copies.unrepaired == 0;
         let me = (&node.id, node.seeded);
-        let serving = serving(&mut node.gate, &seen, me, (repaired, stalled), Millis(self.now));
+        let serving =
+            serving(&mut node.gate, &seen, me, (repaired, stalled, majority), Millis(self.now));
         if !changed && node.allowed == Some(serving) {
             return Ok(());
         }
@@ -350,6 +372,9 @@ impl World {
         if self.nodes.contains_key(&node) {
             self.spread(node, State::Dead);
             let gone = self.nodes.remove(&node);
+            if let Some(gone) = gone.as_ref().filter(|_| !self.has_disks()) {
+                self.observe_wipe(gone.number);
+            }
             self.last_change = self.now;
             let longest_ms = 2 * self.remembered_ms();
             self.dead.retain(|(at, ..)| self.now - at < longest_ms);

@@ -50,6 +50,12 @@ fn number_in(value: Option<&StoredValue>) -> anyhow::Result<u64> {
     value.map_or(Ok(0), |value| payload(&value.bytes))
 }
 
+/// A request as a gateway takes it.
+pub(super) fn operation_of(request: ValueRequest) -> Ask {
+    let operation = ValueOperation { request: Arc::new(request), moved: false };
+    Ask::Operation(Body::Values(operation))
+}
+
 impl World {
     /// Lets a process do the next thing.
     pub(super) fn share(&mut self) -> anyhow::Result<()> {
@@ -157,9 +163,7 @@ impl World {
         request: ValueRequest,
         asked: Sharing,
     ) -> anyhow::Result<()> {
-        let operation = ValueOperation { request: Arc::new(request), moved: false };
-        let ask = Ask::Operation(Body::Values(operation));
-        self.ask(node, Channel::of_anonymous(), ask, Some(Asked::Shared(asked)))
+        self.ask(node, Channel::of_anonymous(), operation_of(request), Some(Asked::Shared(asked)))
     }
 
     fn query(

@@ -104,6 +104,9 @@ impl World {
     ) -> anyhow::Result<()> {
         match (self.clients.waiting.remove(&(node, to)), reply) {
             (Some(Asked::Shared(asked)), reply) => self.shared(node, asked, reply)?,
+            (Some(Asked::Recorded { history, call }), reply) => {
+                self.record(node, (history, call), reply)?
+            }
             (
                 Some(Asked::Publish { channel, payload, keyed }),
                 Reply::Published { position, copies },

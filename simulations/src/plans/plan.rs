@@ -1,0 +1,170 @@
+//! A plan: a cluster and a few steps with faults. Its text is what a failure prints and `--plan` reads:
+//!
+//! ```text
+//! 5 majority disks: cut ab 15s both; +crash a 6s nobody
+//! ```
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use clap::ValueEnum;
+
+/// The most steps of a plan. With more, the amounts of the workload would overflow.
+pub(crate) const STEPS_MAX: usize = 7;
+const NODES: RangeInclusive<usize> = 2..=9;
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Plan {
+    pub(crate) cluster: Cluster,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// The nodes and their settings. They keep two copies, and each has all others as seeds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Cluster {
+    pub(crate) nodes: usize,
+    /// Whether `partition` is `majority`.
+    pub(crate) majority: bool,
+    /// Whether nodes have disks, and acknowledge only what is on them.
+    pub(crate) disks: bool,
+}
+
+/// A fault, who writes meanwhile, and the time until the next step.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Step {
+    /// Whether the earlier faults go on. Otherwise they end in the same moment.
+    pub(crate) overlaps: bool,
+    pub(crate) fault: Fault,
+    /// The faulty nodes, by their places on the slot's preference list: `a` is the first owner, `b` its follower.
+    pub(crate) roles: Vec<usize>,
+    pub(crate) wait_ms: u64,
+    pub(crate) writers: Writers,
+}
+
+/// What happens to the nodes of a step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Fault {
+    /// They are cut off from the rest, and still hear each other.
+    Cut,
+    /// Each is cut off alone.
+    Isolate,
+    Pause,
+    /// They are killed, and stay down until the fault ends.
+    Kill,
+    /// They are killed, and start again after a second.
+    Crash,
+    /// The same, and they lose their disks.
+    Wipe,
+    /// They leave gracefully, and start again.
+    Restart,
+    /// Nothing: the earlier faults end.
+    Heal,
+}
+
+/// Whose clients write during a step. Those of all nodes read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Writers {
+    Nobody,
+    /// A faulty node's, in the moment of the fault and in the second after it.
+    Inside,
+    /// Another node's, then and later.
+    Outside,
+    /// Those of both, then and later.
+    Both,
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Cluster { nodes, majority, disks } = self.cluster;
+        let partition = if majority { "majority" } else { "serve" };
+        let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
+        write!(f, "{nodes} {partition}{}: {}", if disks { " disks" } else { "" }, steps.join("; "))
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plus = if self.overlaps { "+" } else { "" };
+        let roles: String = self.roles.iter().map(|role| char::from(b'a' + *role as u8)).collect();
+        let fault = format!("{plus}{:?} {roles}", self.fault);
+        let text = format!("{} {}s {:?}", fault.trim_end(), self.wait_ms / 1_000, self.writers);
+        f.write_str(&text.to_lowercase())
+    }
+}
+
+impl FromStr for Plan {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let (cluster, steps) = text.split_once(':').context("expected CLUSTER: STEP; STEP")?;
+        let cluster = parse_cluster(cluster)?;
+        let steps = steps.split(';').map(|step| parse_step(step, cluster));
+        let steps: Vec<Step> = steps.collect::<anyhow::Result<_>>()?;
+        ensure!(steps.len() <= STEPS_MAX, "a plan has at most {STEPS_MAX} steps");
+        Ok(Self { cluster, steps })
+    }
+}
+
+fn parse_cluster(text: &str) -> anyhow::Result<Cluster> {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let [nodes, partition @ ("serve" | "majority"), ref disks @ ..] = words[..] else {
+        bail!("{text:?} is no cluster: expected NODES serve|majority [disks]");
+    };
+    ensure!(matches!(disks, [] | ["disks"]), "expected `disks` or a colon after {partition:?}");
+    let nodes = nodes.parse().ok().filter(|nodes| NODES.contains(nodes));
+    let nodes = nodes.with_context(|| format!("expected a number of nodes within {NODES:?}"))?;
+    Ok(Cluster { nodes, majority: partition == "majority", disks: !disks.is_empty() })
+}
+
+fn parse_step(text: &str, cluster: Cluster) -> anyhow::Result<Step> {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let (fault, roles, wait, writers) = match words[..] {
+        [fault @ "heal", wait, writers] => (fault, "", wait, writers),
+        [fault, roles, wait, writers] => (fault, roles, wait, writers),
+        _ => bail!("{text:?} is no step: expected one like \"cut ab 6s both\""),
+    };
+    let role = |letter: char| {
+        let role = ('a'..='z').take(cluster.nodes).position(|known| known == letter);
+        role.with_context(|| format!("{} nodes have no role {letter:?}", cluster.nodes))
+    };
+    let seconds: Option<u16> = wait.strip_suffix('s').and_then(|number| number.parse().ok());
+    let seconds = seconds.filter(|seconds| *seconds > 0);
+    let seconds = seconds.with_context(|| format!("{wait:?} is no wait: expected one like 6s"))?;
+    let step = Step {
+        overlaps: fault.starts_with('+'),
+        fault: parse_word(fault.trim_start_matches('+'))?,
+        roles: roles.chars().map(role).collect::<anyhow::Result<_>>()?,
+        wait_ms: u64::from(seconds) * 1_000,
+        writers: parse_word(writers)?,
+    };
+    ensure!(step.fault != Fault::Wipe || cluster.disks, "only nodes with disks can be wiped");
+    Ok(step)
+}
+
+fn parse_word<T: ValueEnum + fmt::Debug>(word: &str) -> anyhow::Result<T> {
+    let known = || format!("{:?}", T::value_variants()).to_lowercase();
+    T::from_str(word, false)
+        .map_err(|_| anyhow!("{word:?} is unknown: expected one of {}", known()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_is_read_as_it_is_printed() {
+        let text = "5 majority disks: cut ab 15s both; +wipe a 300s inside; heal 1s nobody";
+        assert_eq!(text.parse::<Plan>().unwrap().to_string(), text);
+    }
+
+    #[test]
+    fn a_wrong_plan_is_refused() {
+        let steps = ["", "cut d 6s both", "cut a 0s both", "burn a 6s both", "wipe a 6s both"];
+        for step in steps {
+            assert!(format!("3 serve: {step}").parse::<Plan>().is_err(), "{step}");
+        }
+        assert!("1 serve: cut a 6s both".parse::<Plan>().is_err());
+    }
+}

@@ -1,0 +1,81 @@
+//! What clients do in a plan. Each use of values has a history of its own, so that a write for one doesn't repair the
+//! keys of another, and a failure says which use is harmed.
+use super::plan::Writers;
+use crate::checkers::linearizable::Operation;
+
+/// The history of a counter.
+pub(super) const COUNTER: usize = 0;
+/// The history of a session, which is set at the start and only ever deleted.
+pub(super) const SESSION: usize = 1;
+/// The history of three accounts, which start empty.
+pub(super) const ACCOUNTS: usize = 2;
+/// The history of a value that is set at the start and never changed.
+pub(super) const CONSTANT: usize = 3;
+/// The history of the first step's lock. Each step has its own, and nobody releases it.
+pub(super) const FIRST_LOCK: usize = 4;
+
+/// When clients act, in milliseconds after the fault: at once, while nodes notice it, and after their waits.
+pub(crate) const MOMENTS_MS: [u64; 6] = [0, 400, 700, 900, 5_000, 12_000];
+/// The moments with writes.
+const WRITES_MS: [u64; 4] = [0, 700, 5_000, 12_000];
+/// The moments with transfers.
+const TRANSFERS_MS: [u64; 2] = [0, 5_000];
+/// The last moment of [`Writers::Inside`].
+const EARLY_MS: u64 = 1_000;
+/// Each transfer moves another power of this number, so a balance shows which transfers it has.
+pub(super) const TRANSFER_BASE: i64 = 4;
+
+/// A history, and an operation on its keys.
+pub(crate) type Invocation = (usize, Operation);
+
+/// Whether a writer's node is one of the faulty ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Side {
+    Inside,
+    Outside,
+}
+
+/// The writes before the first fault.
+pub(crate) fn opening() -> Vec<Invocation> {
+    [COUNTER, SESSION, CONSTANT].map(|history| (history, Operation::Set(0, 100))).into()
+}
+
+/// The writes of one side in a moment of a step.
+pub(crate) fn writes(step: usize, writers: Writers, side: Side, moment: u64) -> Vec<Invocation> {
+    let writes = match writers {
+        Writers::Nobody => false,
+        Writers::Inside => side == Side::Inside && moment < EARLY_MS,
+        Writers::Outside => side == Side::Outside,
+        Writers::Both => true,
+    };
+    if !writes || !WRITES_MS.contains(&moment) {
+        return Vec::new();
+    }
+    // Each writer has amounts of its own, so that no write can pass for another.
+    let writer = (2 * step + side as usize) as u32;
+    let mut writes = vec![
+        (COUNTER, Operation::Add(0, (WRITES_MS.len() as i64 + 1).pow(writer))),
+        (FIRST_LOCK + step, Operation::SetIfAbsent(0, writer.into())),
+    ];
+    if side == Side::Outside {
+        writes.push((SESSION, Operation::Delete(0)));
+    }
+    if let Some(turn) = TRANSFERS_MS.iter().position(|at| *at == moment) {
+        let amount = TRANSFER_BASE.pow(2 * writer + turn as u32);
+        let from = side as usize;
+        writes.push((ACCOUNTS, Operation::Transfer { from, to: from + 1, amount }));
+    }
+    writes
+}
+
+/// The reads of each node in a moment. Reads of one key aren't logged, so they repair nothing.
+pub(crate) fn reads(moment: u64) -> Vec<Invocation> {
+    let histories = if moment < EARLY_MS { &[COUNTER][..] } else { &[COUNTER, SESSION] };
+    histories.iter().map(|history| (*history, Operation::Read(vec![0]))).collect()
+}
+
+/// The requests of each node after the faults. The read of the accounts is a transaction, so it needs a commit.
+pub(crate) fn closing(steps: usize) -> Vec<Invocation> {
+    let keys = |history| if history == ACCOUNTS { vec![0, 1, 2] } else { vec![0] };
+    (0..FIRST_LOCK + steps).map(|history| (history, Operation::Read(keys(history)))).collect()
+}

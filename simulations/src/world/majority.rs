@@ -1,0 +1,36 @@
+//! `partition = "majority"`: each node runs the quorum that nodes ship with, and gossips its stable memberships.
+use std::collections::{BTreeMap, BTreeSet};
+
+use orbweb::ownership::quorum::{Names, Quorum, QuorumSight};
+use orbweb::protocol::ids::Incarnation;
+use orbweb::protocol::time::Millis;
+
+use super::World;
+use crate::membership::{Seen, leaving, view};
+
+/// The quorum of one node.
+#[derive(Default)]
+pub(super) struct Majority {
+    quorum: Quorum,
+    /// The stable memberships of other nodes, as this node last heard them.
+    gossiped: BTreeMap<Incarnation, BTreeSet<Names>>,
+}
+
+impl World {
+    /// Whether `partition` lets a node serve that sees these nodes.
+    pub(super) fn has_majority(&mut self, me: Incarnation, seen: &[Seen], stalled: bool) -> bool {
+        if !self.swarm.majority {
+            return true;
+        }
+        let heard = seen.iter().map(|it| it.id.incarnation).filter(|node| self.hears(me, *node));
+        let news: Vec<_> =
+            heard.map(|node| (node, self.nodes[&node].majority.quorum.stable().clone())).collect();
+        let Some(node) = self.nodes.get_mut(&me) else { return false };
+        let Majority { quorum, gossiped } = &mut node.majority;
+        gossiped.extend(news);
+        let gossiped: Vec<_> = gossiped.iter().map(|(node, stable)| (*node, stable)).collect();
+        let (view, leaving) = (&view(seen), &leaving(seen)[..]);
+        let sight = QuorumSight { me, stalled, view, leaving, gossiped: &gossiped };
+        quorum.observe(Millis(self.now), sight)
+    }
+}
