@@ -65,7 +65,22 @@ pub(crate) fn serving(
     let linked = seen.iter().any(|s| s.id != *me && s.state != State::Dead);
     let view = view(seen);
     let (copies, view, leaving) = (copies(seen), &view, &leaving[..]);
-    gate.observe(now, Sight { copies, view, seeded, linked, stalled, repaired, majority, leaving })
+    let joining = seen.iter().filter(|s| s.state == State::Joining);
+    let joining: Vec<Member> = joining.map(|s| Member { id: s.id.clone(), weight: 1 }).collect();
+    gate.observe(
+        now,
+        Sight {
+            copies,
+            view,
+            joining: &joining,
+            seeded,
+            linked,
+            stalled,
+            repaired,
+            majority,
+            leaving,
+        },
+    )
 }
 
 /// The outlook of a node that sees these nodes.

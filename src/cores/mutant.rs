@@ -160,6 +160,8 @@ rules! {
     GuardsHold = "guards-hold",
     /// A job stays in its queue until its taker confirms it.
     JobsAreLent = "jobs-are-lent",
+    /// A node that joins counts at once among those of which a degraded node must see half.
+    NewcomersCount = "newcomers-count",
 }
 
 /// Whether a rule is switched off.

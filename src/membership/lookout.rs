@@ -70,6 +70,7 @@ pub fn outlook(
         Sight {
             copies,
             view,
+            joining: &joining,
             seeded: snapshot.seeded,
             linked: snapshot.linked,
             stalled: snapshot.stalled || !snapshot.healthy,

@@ -39,7 +39,6 @@ const KNOWN_FAULTS: &[&str] = &[
     "deleted_value_comes_back",
     "counter_goes_back",
     "half_a_transaction_stays",
-    "lone_node_serves_after_a_restart",
     "disks_come_back_late",
 ];
 

@@ -1,10 +1,11 @@
 //! Decides whether this node may claim and acknowledge with the view that it has. The gate is told what
 //! membership sees. It reads no clock, and changes nothing but its own memory.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ownership::cluster::view::View;
+use crate::mutant::{Rule, without};
+use crate::ownership::cluster::view::{Member, View};
 use crate::protocol::ids::NodeName;
 use crate::protocol::time::Millis;
 
@@ -72,6 +73,8 @@ pub struct Sight<'a> {
     pub copies: u8,
     /// The nodes that count for the placement.
     pub view: &'a View,
+    /// The live nodes that want to enter the view.
+    pub joining: &'a [Member],
     /// Whether there is a seed that isn't this node itself.
     pub seeded: bool,
     /// Whether there is a working link to a peer.
@@ -87,6 +90,13 @@ pub struct Sight<'a> {
     pub leaving: &'a [NodeName],
 }
 
+impl<'a> Sight<'a> {
+    /// The names of the nodes that are in the view or join.
+    fn present(self) -> impl Iterator<Item = &'a NodeName> {
+        names_of(self.view).chain(self.joining.iter().map(|member| &member.id.name))
+    }
+}
+
 /// Decides whether this node may serve, and remembers the stable membership for it.
 #[derive(Clone, Debug)]
 pub struct ServingGate {
@@ -98,6 +108,9 @@ pub struct ServingGate {
     unchanged: Option<(u64, Millis)>,
     /// The stable membership. It has names, so that a restarted node counts as the same one.
     stable: BTreeSet<NodeName>,
+    /// Nodes outside the stable membership that were in the view or joined, and when they last did. They may serve with
+    /// other members, so they count against a small part from the first moment.
+    newcomers: BTreeMap<NodeName, Millis>,
     /// The members of the last view that had enough nodes, without those that have announced that they leave.
     last_full: BTreeSet<NodeName>,
     /// Since when there are too few nodes, but enough of the stable membership.
@@ -113,6 +126,7 @@ impl ServingGate {
             had_link: false,
             unchanged: None,
             stable: BTreeSet::new(),
+            newcomers: BTreeMap::new(),
             last_full: BTreeSet::new(),
             enough_since: None,
         }
@@ -123,6 +137,7 @@ impl ServingGate {
         self.had_link = !stable.is_empty();
         self.had_peer = stable.len() > 1;
         self.stable = stable;
+        self.newcomers.clear();
     }
 
     /// Takes in what is seen, and returns whether this node may serve. Call this whenever something of it
@@ -132,8 +147,10 @@ impl ServingGate {
         self.had_peer |= sight.linked || sight.view.len() > 1;
         for name in sight.leaving {
             self.stable.remove(name);
+            self.newcomers.remove(name);
             self.last_full.remove(name);
         }
+        self.note_newcomers(now, sight);
         if sight.stalled {
             // After a stall, both times begin anew.
             self.unchanged = None;
@@ -150,6 +167,16 @@ impl ServingGate {
         self.stable.iter()
     }
 
+    fn note_newcomers(&mut self, now: Millis, sight: Sight<'_>) {
+        // A node without a stable membership has no half to count.
+        if self.stable.is_empty() || without(Rule::NewcomersCount) {
+            return;
+        }
+        let is_new =
+            |name: &&NodeName| !self.stable.contains(*name) && !sight.leaving.contains(name);
+        self.newcomers.extend(sight.present().filter(is_new).map(|name| (name.clone(), now)));
+    }
+
     fn judge(&mut self, now: Millis, sight: Sight<'_>) -> Serving {
         let waits_for_link = sight.seeded && !self.had_link;
         if waits_for_link || sight.view.is_empty() || !sight.majority {
@@ -163,33 +190,43 @@ impl ServingGate {
         if !sight.seeded && !self.had_peer {
             return Serving::Standalone;
         }
-        if !self.sees_enough(sight.view) {
+        if !self.sees_enough(sight) {
             self.enough_since = None;
             return Serving::No;
         }
         let since = *self.enough_since.get_or_insert(now);
-        if now.since(since) >= DEGRADED_AFTER_MS || self.sees_all(sight.view) {
+        if now.since(since) >= DEGRADED_AFTER_MS || self.sees_all(sight) {
             return Serving::Degraded;
         }
         Serving::No
     }
 
-    fn sees_enough(&self, view: &View) -> bool {
+    fn sees_enough(&self, sight: Sight<'_>) -> bool {
         match self.degraded {
             Degraded::Refuse => false,
             Degraded::Accept => true,
             Degraded::Half => {
-                let half = !self.stable.is_empty() && self.holds_half_of_stable(view);
-                half || self.sees_all(view)
+                let half = !self.stable.is_empty() && self.holds_half_of_stable(sight.view);
+                half && self.sees_half_with_newcomers(sight) || self.sees_all(sight)
             }
         }
     }
 
     /// Whether only nodes are missing that have announced that they leave. Then there is nothing to wait for.
-    fn sees_all(&self, view: &View) -> bool {
+    fn sees_all(&self, sight: Sight<'_>) -> bool {
         let known = self.stable.iter().chain(&self.last_full);
         let count = known.clone().count();
-        count > 0 && count_in(view, known) == count
+        count > 0 && count_in(sight.view, known) == count && self.missing_newcomers(sight) == 0
+    }
+
+    fn sees_half_with_newcomers(&self, sight: Sight<'_>) -> bool {
+        let all = self.stable.len() + self.newcomers.len();
+        let missing = self.stable.len() - count_in(sight.view, self.stable.iter());
+        2 * (missing + self.missing_newcomers(sight)) <= all
+    }
+
+    fn missing_newcomers(&self, sight: Sight<'_>) -> usize {
+        self.newcomers.keys().filter(|name| sight.present().all(|other| other != *name)).count()
     }
 
     fn holds_half_of_stable(&self, view: &View) -> bool {
@@ -215,6 +252,9 @@ impl ServingGate {
                     } else {
                         self.stable = names().collect();
                     }
+                    self.newcomers.retain(|name, seen| {
+                        !self.stable.contains(name) && now.since(*seen) < STABLE_AFTER_MS
+                    });
                 }
             }
             // With fewer nodes than copies nothing is repaired, so nothing is stable.

@@ -1,6 +1,5 @@
 //! When a node may serve: each rule, and what ends it.
 use super::*;
-use crate::ownership::cluster::view::Member;
 use crate::protocol::ids::{Incarnation, NodeId};
 
 /// A gate and what it is shown; each verb changes one thing.
@@ -9,6 +8,7 @@ struct Watch {
     copies: u8,
     now: Millis,
     view: View,
+    joining: Vec<Member>,
     seeded: bool,
     linked: bool,
     stalled: bool,
@@ -23,6 +23,7 @@ fn watch(copies: u8, degraded: Degraded) -> Watch {
         copies,
         now: Millis(1_000),
         view: View::default(),
+        joining: Vec::new(),
         seeded: true,
         linked: false,
         stalled: false,
@@ -32,13 +33,19 @@ fn watch(copies: u8, degraded: Degraded) -> Watch {
     }
 }
 
+/// Nodes whose names are one letter each.
+fn members(names: &str) -> Vec<Member> {
+    let id = |name: char| NodeId {
+        name: name.to_string().parse().unwrap(),
+        incarnation: Incarnation(1),
+    };
+    names.chars().map(|name| Member { id: id(name), weight: 1 }).collect()
+}
+
 impl Watch {
     /// Sees these nodes, one letter each, and a link to a peer if there is one.
     fn sees(&mut self, names: &str) -> Serving {
-        self.view = View::new(names.chars().map(|name| Member {
-            id: NodeId { name: name.to_string().parse().unwrap(), incarnation: Incarnation(1) },
-            weight: 1,
-        }));
+        self.view = View::new(members(names));
         self.linked = names.len() > 1;
         self.after(0)
     }
@@ -48,6 +55,7 @@ impl Watch {
         let sight = Sight {
             copies: self.copies,
             view: &self.view,
+            joining: &self.joining,
             seeded: self.seeded,
             linked: self.linked,
             stalled: self.stalled,
@@ -67,6 +75,13 @@ impl Watch {
 
     fn hears_leave_of(&mut self, name: &str) {
         self.leaving.push(name.parse().unwrap());
+    }
+
+    /// Sees `a` alone for long enough to serve degraded.
+    fn is_left_alone(&mut self) -> Serving {
+        self.joining.clear();
+        self.sees("a");
+        self.after(DEGRADED_AFTER_MS)
     }
 
     fn stable(&self) -> String {
@@ -281,4 +296,49 @@ fn a_restarted_node_is_the_same_to_the_stable_membership() {
     }));
     assert_eq!(watch.after(0), Serving::No);
     assert_eq!(watch.after(DEGRADED_AFTER_MS), Serving::Degraded);
+}
+
+/// A gate that has seen the last of these nodes leave.
+fn after_a_leave(names: &str) -> Watch {
+    let (mut watch, (rest, leaver)) = (watch(2, Degraded::Half), names.split_at(names.len() - 1));
+    watch.settles_with(names);
+    watch.hears_leave_of(leaver);
+    watch.sees(rest);
+    watch.leaving.clear();
+    watch
+}
+
+#[test]
+fn a_node_that_has_restarted_counts_at_once() {
+    let mut watch = after_a_leave("abc");
+    watch.sees("abc");
+    watch.sees("ab");
+    assert_eq!(watch.is_left_alone(), Serving::No, "b and c go on");
+    assert_eq!(watch.after(600_000), Serving::No);
+
+    let mut pair = after_a_leave("ab");
+    pair.sees("ab");
+    assert_eq!(pair.is_left_alone(), Serving::Degraded, "a cluster of two survives a death");
+}
+
+#[test]
+fn a_node_that_joins_counts_until_the_others_have_gone_on_without_it() {
+    for (missing_ms, expected) in [(100, Serving::No), (STABLE_AFTER_MS, Serving::Degraded)] {
+        let mut watch = watch(2, Degraded::Half);
+        watch.settles_with("ab");
+        watch.joining = members("c");
+        watch.after(100);
+        watch.joining.clear();
+        watch.after(missing_ms);
+        assert_eq!(watch.is_left_alone(), expected, "c is missing for {missing_ms} ms");
+    }
+}
+
+#[test]
+fn a_degraded_node_goes_on_while_another_one_joins() {
+    let mut watch = watch(2, Degraded::Half);
+    watch.settles_with("ab");
+    watch.is_left_alone();
+    watch.joining = members("c");
+    assert_eq!(watch.after(100), Serving::Degraded);
 }
