@@ -162,6 +162,8 @@ rules! {
     JobsAreLent = "jobs-are-lent",
     /// A node that joins counts at once among those of which a degraded node must see half.
     NewcomersCount = "newcomers-count",
+    /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
+    OutnumberSeeds = "outnumber-seeds",
 }
 
 /// Whether a rule is switched off.

@@ -156,7 +156,7 @@ impl Roster {
         if self.me.facts.awaits != awaits {
             Arc::make_mut(&mut self.me).facts.awaits = awaits;
         }
-        let majority = self.has_majority(now, stalled, &view, &members);
+        let majority = self.has_majority(now, stalled, &view, &members, inputs.seeds);
         Snapshot {
             me: self.me.id.clone(),
             view,
@@ -212,14 +212,25 @@ impl Roster {
         stalled: bool,
         view: &View,
         members: &[Arc<LiveMember>],
+        seeds: &Seeds,
     ) -> bool {
         let Some(quorum) = &mut self.quorum else { return true };
         let leaving = members.iter().filter(|member| member.facts.state == MemberState::Leaving);
         let leaving: Vec<_> = leaving.map(|member| member.id.name.clone()).collect();
         let gossiped: Vec<_> =
             members.iter().map(|member| (member.id.incarnation, &member.facts.stable)).collect();
+        let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
+        let present: BTreeSet<SocketAddr> = in_view.map(|member| member.address).collect();
+        let missing_seeds = seeds.missing(self.me.address, &present);
         let me = self.me.id.incarnation;
-        let sight = QuorumSight { me, stalled, view, leaving: &leaving, gossiped: &gossiped };
+        let sight = QuorumSight {
+            me,
+            stalled,
+            view,
+            leaving: &leaving,
+            missing_seeds,
+            gossiped: &gossiped,
+        };
         let majority = quorum.observe(now, sight);
         if self.me.facts.stable != *quorum.stable() {
             Arc::make_mut(&mut self.me).facts.stable = quorum.stable().clone();

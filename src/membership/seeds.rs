@@ -1,5 +1,6 @@
 //! Finds the addresses of the configured seeds. Names are looked up again and again, because a seed
 //! may start late or move; IP addresses are taken as they are.
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -85,6 +86,15 @@ pub struct Seeds {
 }
 
 impl Seeds {
+    /// How many seeds are at none of the `present` addresses, for a node whose address is `own`. A name without an answer
+    /// counts as one. A host may have an address of each IP version, so only those of one version count.
+    pub(super) fn missing(&self, own: SocketAddr, present: &BTreeSet<SocketAddr>) -> usize {
+        let is_like_own = |address: &SocketAddr| address.is_ipv4() == own.is_ipv4();
+        let all_count = !self.addresses.iter().any(is_like_own);
+        let counted = self.addresses.iter().filter(|address| all_count || is_like_own(address));
+        counted.filter(|address| !present.contains(*address)).count() + self.unanswered.len()
+    }
+
     /// The seeds before any name was looked up.
     pub(super) fn literal(seeds: &[Seed], config: &MembershipConfig) -> Self {
         let answers = seeds.iter().map(|seed| match seed {
@@ -187,6 +197,16 @@ async fn look_up(seed: &Seed, resolver: &Resolver) -> io::Result<Vec<SocketAddr>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_host_counts_once() {
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let addresses = ["10.0.0.2:1", "10.0.0.3:1", "[fd00::2]:1", "[fd00::3]:1"].map(address);
+        let unanswered = vec!["n4:1".to_owned()];
+        let seeds = Seeds { addresses: addresses.to_vec(), foreign: true, unanswered };
+        let present = BTreeSet::from([address("10.0.0.2:1")]);
+        assert_eq!(seeds.missing(address("10.0.0.1:1"), &present), 2);
+    }
 
     #[test]
     fn seeds_are_host_and_port() {

@@ -206,6 +206,8 @@ impl Setup {
         Config {
             name: name(machine - self.nodes).parse().expect("a letter and a number"),
             secret: Some(SecretText::new(SECRET_OF_STRANGERS)),
+            // Most of its seeds are in the other cluster, so it would never have a majority.
+            partition: Partition::Serve,
             ..self.config(machine, true)
         }
     }

@@ -6,7 +6,7 @@ use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::time::Millis;
 
 use super::World;
-use crate::membership::{Seen, leaving, view};
+use crate::membership::{Seen, leaving, node_id, view};
 
 /// The quorum of one node.
 #[derive(Default)]
@@ -30,7 +30,11 @@ impl World {
         gossiped.extend(news);
         let gossiped: Vec<_> = gossiped.iter().map(|(node, stable)| (*node, stable)).collect();
         let (view, leaving) = (&view(seen), &leaving(seen)[..]);
-        let sight = QuorumSight { me, stalled, view, leaving, gossiped: &gossiped };
+        let seeds = (0..self.swarm.nodes).filter(|seed| *seed != node.number);
+        let seeds = seeds.map(|seed| node_id(seed, 0).name);
+        let missing_seeds =
+            seeds.filter(|seed| view.members().iter().all(|it| it.id.name != *seed)).count();
+        let sight = QuorumSight { me, stalled, view, leaving, missing_seeds, gossiped: &gossiped };
         quorum.observe(Millis(self.now), sight)
     }
 }

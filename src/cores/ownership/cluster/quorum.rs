@@ -9,8 +9,12 @@
 //! without a change. A node that announces that it leaves is removed from all of them. Older stable memberships
 //! go on counting until all members of the view remember the new one. Otherwise a member that remembers five
 //! nodes could serve with two others, while the rest goes on as three.
+//!
+//! If no member remembers anything, the cluster is new, or all nodes of this part have restarted. They can't tell which,
+//! so their seeds stand for the stable membership.
 use std::collections::BTreeSet;
 
+use crate::mutant::{self, Rule};
 use crate::ownership::cluster::serving::STABLE_AFTER_MS;
 use crate::ownership::cluster::view::{NameHash, View};
 use crate::protocol::ids::{Incarnation, NodeName};
@@ -37,6 +41,8 @@ pub struct QuorumSight<'a> {
     pub view: &'a View,
     /// The names of the nodes that have announced that they leave.
     pub leaving: &'a [NodeName],
+    /// How many of this node's seeds aren't in the view.
+    pub missing_seeds: usize,
     /// The stable memberships that each live node gossips.
     pub gossiped: &'a [(Incarnation, &'a BTreeSet<Names>)],
 }
@@ -66,7 +72,11 @@ impl Quorum {
         let counted: BTreeSet<Names> =
             others.iter().flatten().chain(&self.stable).cloned().collect();
         let known = counted.iter().map(Vec::len).sum::<usize>() + seen.len() <= NAMES_MAX;
-        if seen.is_empty() || !known || !counted.iter().all(|stable| holds_most(&seen, stable)) {
+        let has_majority = match counted.is_empty() {
+            true => seen.len() > sight.missing_seeds || mutant::without(Rule::OutnumberSeeds),
+            false => counted.iter().all(|stable| holds_most(&seen, stable)),
+        };
+        if seen.is_empty() || !known || !has_majority {
             self.unchanged = None;
             return false;
         }

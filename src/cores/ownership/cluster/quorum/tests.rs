@@ -9,13 +9,14 @@ use crate::protocol::ids::NodeId;
 struct Nodes {
     quorums: BTreeMap<char, Quorum>,
     leaving: String,
+    seeds: String,
     now: Millis,
 }
 
 impl Nodes {
     fn new(names: &str) -> Self {
         let quorums = names.chars().map(|name| (name, Quorum::default())).collect();
-        Self { quorums, leaving: String::new(), now: Millis(0) }
+        Self { quorums, leaving: String::new(), seeds: names.to_owned(), now: Millis(0) }
     }
 
     /// Each node sees its own part. Returns the names of the nodes that may serve.
@@ -40,6 +41,7 @@ impl Nodes {
                     stalled: false,
                     view: &view,
                     leaving: &leaving,
+                    missing_seeds: self.seeds.chars().filter(|seed| !part.contains(*seed)).count(),
                     gossiped: &gossiped,
                 };
                 if self.quorums.get_mut(&name).unwrap().observe(self.now, sight) {
@@ -48,6 +50,10 @@ impl Nodes {
             }
         }
         serving
+    }
+
+    fn restart(&mut self, names: &str) {
+        self.quorums.extend(names.chars().map(|name| (name, Quorum::default())));
     }
 
     /// Sees the same for this long. Returns which nodes may serve at the end.
@@ -122,6 +128,28 @@ fn who_restarts_in_the_smaller_part_learns_that_it_is_small() {
     nodes.see(&["abc", "de"]);
     nodes.quorums.insert('d', Quorum::default());
     assert_eq!(nodes.see_for(60_000, &["abc", "de"]), "abc");
+}
+
+#[test]
+fn a_smaller_part_that_restarts_as_a_whole_goes_by_its_seeds() {
+    for seeds in ["abcde", "abc", "ab", "abd"] {
+        let mut nodes = Nodes { seeds: seeds.to_owned(), ..Nodes::new("abcde") };
+        nodes.see(&["abcde"]);
+        nodes.restart("de");
+        assert_eq!(nodes.see_for(60_000, &["abc", "de"]), "abc", "with the seeds {seeds}");
+        assert_eq!(nodes.see(&["abcde"]), "abcde");
+    }
+}
+
+#[test]
+fn a_new_cluster_forms_once_most_of_its_seeds_run() {
+    let mut nodes = Nodes::new("abcde");
+    for (running, serving) in [("a", ""), ("ab", ""), ("abc", "abc"), ("abcd", "abcd")] {
+        assert_eq!(nodes.see_for(60_000, &[running]), serving);
+    }
+    let with_one_seed = || Nodes { seeds: "a".to_owned(), ..Nodes::new("abc") };
+    assert_eq!(with_one_seed().see(&["a", "b"]), "a");
+    assert_eq!(with_one_seed().see(&["ab"]), "ab");
 }
 
 #[test]
