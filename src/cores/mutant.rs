@@ -164,6 +164,8 @@ rules! {
     NewcomersCount = "newcomers-count",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
+    /// While members are missing, a node that has restarted doesn't count for a majority.
+    RestartedDontVote = "restarted-dont-vote",
 }
 
 /// Whether a rule is switched off.

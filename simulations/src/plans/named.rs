@@ -34,7 +34,6 @@ const NAMED: &[(&str, Anomaly, &str)] = &[
 const KNOWN_FAULTS: &[&str] = &[
     "holders_are_cut_off",
     "lock_is_given_twice",
-    "restarted_node_makes_a_second_majority",
     "deleted_value_comes_back",
     "counter_goes_back",
     "half_a_transaction_stays",

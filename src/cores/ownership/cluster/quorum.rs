@@ -10,9 +10,12 @@
 //! go on counting until all members of the view remember the new one. Otherwise a member that remembers five
 //! nodes could serve with two others, while the rest goes on as three.
 //!
+//! A node that restarts has forgotten whether it agreed to a smaller membership, with which others may go on. So while
+//! members are missing, only nodes that remember something count for the majority.
+//!
 //! If no member remembers anything, the cluster is new, or all nodes of this part have restarted. They can't tell which,
 //! so their seeds stand for the stable membership.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::mutant::{self, Rule};
 use crate::ownership::cluster::serving::STABLE_AFTER_MS;
@@ -68,13 +71,22 @@ impl Quorum {
         let seen = sorted(view.members().iter().map(|member| &member.id.name));
         self.stable = without(&self.stable, &leaving);
         let others = sight.gossiped.iter().filter(|(node, _)| *node != me && view.contains(*node));
-        let others: Vec<_> = others.map(|(_, stable)| without(stable, &leaving)).collect();
+        let others: BTreeMap<_, _> =
+            others.map(|(node, stable)| (*node, without(stable, &leaving))).collect();
+        let remembers = |node: Incarnation| {
+            let stable = if node == me { Some(&self.stable) } else { others.get(&node) };
+            stable.is_some_and(|it| !it.is_empty()) || mutant::without(Rule::RestartedDontVote)
+        };
+        let voters = view.members().iter().filter(|member| remembers(member.id.incarnation));
+        let voters = sorted(voters.map(|member| &member.id.name));
         let counted: BTreeSet<Names> =
-            others.iter().flatten().chain(&self.stable).cloned().collect();
+            others.values().flatten().chain(&self.stable).cloned().collect();
         let known = counted.iter().map(Vec::len).sum::<usize>() + seen.len() <= NAMES_MAX;
         let has_majority = match counted.is_empty() {
             true => seen.len() > sight.missing_seeds || mutant::without(Rule::OutnumberSeeds),
-            false => counted.iter().all(|stable| holds_most(&seen, stable)),
+            false => {
+                counted.iter().all(|stable| holds_most(&voters, stable) || holds_all(&seen, stable))
+            }
         };
         if seen.is_empty() || !known || !has_majority {
             self.unchanged = None;
@@ -83,7 +95,7 @@ impl Quorum {
         if !stalled && view.contains(me) {
             // A member that counts nothing has another `partition`, or has just started.
             let knows = |stable: &BTreeSet<Names>| stable.is_empty() || stable.contains(&seen);
-            let all_know = others.iter().chain([&self.stable]).all(knows);
+            let all_know = others.values().chain([&self.stable]).all(knows);
             self.stable = if all_know { BTreeSet::new() } else { counted };
             self.learn(now, seen);
         }
@@ -96,7 +108,7 @@ impl Quorum {
             Some((same, since)) if same == seen => since,
             _ => now,
         };
-        let all_there = self.stable.iter().flatten().all(|name| seen.binary_search(name).is_ok());
+        let all_there = self.stable.iter().all(|stable| holds_all(&seen, stable));
         if all_there || now.since(since) >= STABLE_AFTER_MS {
             self.stable.insert(seen.clone());
         }
@@ -117,7 +129,11 @@ fn without(stable: &BTreeSet<Names>, leaving: &Names) -> BTreeSet<Names> {
     stable.filter(|names: &Names| !names.is_empty()).collect()
 }
 
-/// Whether a view holds more than half of a stable membership.
+fn holds_all(seen: &Names, stable: &Names) -> bool {
+    stable.iter().all(|name| seen.binary_search(name).is_ok())
+}
+
+/// Whether these nodes are more than half of a stable membership.
 fn holds_most(seen: &Names, stable: &Names) -> bool {
     2 * stable.iter().filter(|name| seen.binary_search(name).is_ok()).count() > stable.len()
 }

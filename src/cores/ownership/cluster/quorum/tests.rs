@@ -1,6 +1,4 @@
 //! Which part of a cut cluster may serve.
-use std::collections::BTreeMap;
-
 use super::*;
 use crate::ownership::cluster::view::Member;
 use crate::protocol::ids::NodeId;
@@ -139,6 +137,26 @@ fn a_smaller_part_that_restarts_as_a_whole_goes_by_its_seeds() {
         assert_eq!(nodes.see_for(60_000, &["abc", "de"]), "abc", "with the seeds {seeds}");
         assert_eq!(nodes.see(&["abcde"]), "abcde");
     }
+}
+
+#[test]
+fn a_node_that_forgot_the_newest_membership_forms_no_second_majority() {
+    let mut nodes = Nodes::new("abcde");
+    nodes.see(&["abcde"]);
+    nodes.see_for(STABLE_AFTER_MS + 300, &["abc", "de"]);
+    nodes.restart("c");
+    assert_eq!(nodes.see_for(60_000, &["ab", "cde"]), "ab");
+    assert_eq!(nodes.see(&["abcde"]), "abcde");
+}
+
+#[test]
+fn after_most_nodes_have_restarted_all_must_be_there() {
+    let mut nodes = Nodes::new("abc");
+    nodes.see(&["abc"]);
+    nodes.restart("bc");
+    assert_eq!(nodes.see_for(60_000, &["ab"]), "");
+    assert_eq!(nodes.see(&["abc"]), "abc");
+    assert_eq!(nodes.see(&["bc"]), "bc", "they remember again");
 }
 
 #[test]
