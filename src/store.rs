@@ -56,9 +56,6 @@ pub enum StoreError {
     /// A node that must hold the value can't write to its disk.
     #[error("a node that must hold the value can't write to its disk")]
     NoDisk,
-    /// The cluster is being upgraded.
-    #[error("the cluster has nodes of an earlier version, which can't hold values; upgrade them")]
-    OlderNodes,
     /// No owner has answered within some seconds, or it doesn't know the outcome.
     #[error("the cluster didn't answer in time; a change may have been made or not")]
     Unknown,
@@ -78,7 +75,6 @@ impl From<ErrorCode> for StoreError {
             ErrorCode::TooManyRequests => Self::Busy,
             ErrorCode::NoMemory => Self::NoMemory,
             ErrorCode::NoDisk => Self::NoDisk,
-            ErrorCode::NotAvailable => Self::OlderNodes,
             _ => Self::Unknown,
         }
     }

@@ -85,6 +85,9 @@ impl Mesh {
         let placement = Arc::new(Placement::compute(&view, SLOTS));
         let outlook = Outlook {
             has_older_nodes: false,
+            names: self.cores.keys().map(|node| (*node, id(*node).name)).collect(),
+            dead: vec![],
+            memberships: None,
             planned: placement.clone(),
             placement,
             joining: vec![],

@@ -90,16 +90,16 @@ pub(crate) fn outlook(seen: &[Seen], slots: u16, serving: Serving) -> Arc<Outloo
     let view = view(seen);
     let joining: Vec<Member> = of(State::Joining).map(member).collect();
     let planned = View::new(view.members().iter().cloned().chain(joining.iter().cloned()));
+    let living = seen.iter().filter(|s| s.state != State::Dead);
     Arc::new(Outlook {
         has_older_nodes: false,
+        names: living.map(|seen| (seen.id.incarnation, seen.id.name.clone())).collect(),
+        dead: of(State::Dead).map(|seen| seen.id.incarnation).collect(),
+        memberships: None,
         placement: placement(&view, slots),
         planned: placement(&planned, slots),
         joining,
-        live: seen
-            .iter()
-            .filter(|s| s.state != State::Dead)
-            .map(|seen| seen.id.incarnation)
-            .collect(),
+        live: seen.iter().filter(|s| s.state != State::Dead).map(|s| s.id.incarnation).collect(),
         copies: copies(seen),
         serving,
         view,

@@ -213,7 +213,6 @@ impl From<StoreError> for ApiError {
             StoreError::Busy => Self::Busy,
             StoreError::NoMemory => Self::Refused(ErrorCode::NoMemory),
             StoreError::NoDisk => Self::Refused(ErrorCode::NoDisk),
-            StoreError::OlderNodes => Self::NotAvailable(error.to_string()),
             StoreError::Unknown => Self::NoAnswer,
         }
     }

@@ -148,14 +148,26 @@ rules! {
     LaterValue = "later-value",
     /// An operation on values that comes again gets its first reply, and doesn't run again.
     FirstReply = "first-reply",
-    /// A reply counts only while no later owner has worked on the values without it.
-    RepliesOfLastOwner = "replies-of-last-owner",
-    /// An owner that answers an operation of an earlier one gives the keys its own stamp.
-    ReplyRestamps = "reply-restamps",
     /// An owner shows a value only once it is committed.
     ValuesShownCommitted = "values-shown-committed",
     /// An owner serves no values while all holders of some may be missing.
     NoValuesWhileLacking = "no-values-while-lacking",
+    /// A table of values replaces an earlier one, with the uncommitted changes that only that one has.
+    LaterHistoryWins = "later-history-wins",
+    /// A key that a table lacks, though its history has the key's change, doesn't come back.
+    HistoryShowsDeletions = "history-shows-deletions",
+    /// An owner shows the values that it took over only once its replicas have them under its epoch.
+    TakeOverFirst = "take-over-first",
+    /// An owner counts on a replica set only once a majority has registered it.
+    RegisterFirst = "register-first",
+    /// A change of values is committed only when all registered replicas hold it.
+    OnlyReplicasCommit = "only-replicas-commit",
+    /// Only its replicas or a majority can give an owner a lease for reading values.
+    LeaseFromReplicas = "lease-from-replicas",
+    /// A new owner serves no values while the last one may have a lease.
+    WaitOutLease = "wait-out-lease",
+    /// A node that has lost its memory doesn't belong to the majority that knows the latest replica set.
+    MajorityKnowsSet = "majority-knows-set",
     /// A transaction runs only if its guards hold.
     GuardsHold = "guards-hold",
     /// A job stays in its queue until its taker confirms it.

@@ -134,7 +134,6 @@ impl MembershipConfig {
             slots: self.slots,
             weight: self.weight,
             room: Headroom::Enough,
-            holds_values: false,
             gatewayworker: self.gatewayworker,
             redis: self.redis.clone(),
             gateways: Vec::new(),

@@ -86,8 +86,6 @@ pub struct MemberFacts {
     pub weight: u16,
     /// Whether it has memory for more data. A member that doesn't gossip this has enough.
     pub room: Headroom,
-    /// Whether it holds values or jobs. Then all nodes refuse those of an older version.
-    pub holds_values: bool,
     /// The address at which PHP workers of GatewayWorker reach it, if it serves them.
     pub gatewayworker: Option<SocketAddrV4>,
     /// `HOST:PORT` at which clients of Redis reach it, if it serves them.
@@ -156,8 +154,6 @@ const WEIGHT: &str = "weight";
 pub(super) const STABLE: &str = "stable";
 /// Key of the room in gossip.
 pub(super) const ROOM: &str = "room";
-/// Key of the fact that the member holds values, in gossip.
-pub(super) const VALUES: &str = "values";
 const GATEWAYWORKER: &str = "gatewayworker";
 const REDIS: &str = "redis";
 /// Key of the gateways in PHP in gossip.
@@ -185,9 +181,6 @@ impl MemberFacts {
         }
         if self.room != Headroom::Enough {
             pairs.push((ROOM, room_text(self.room).to_owned()));
-        }
-        if self.holds_values {
-            pairs.push((VALUES, true.to_string()));
         }
         if !self.stable.is_empty() {
             pairs.push((STABLE, self.stable_text()));
@@ -273,7 +266,6 @@ impl MemberFacts {
             slots: number(SLOTS, text(SLOTS)?)?,
             weight,
             room: value_of(ROOM).map_or(Headroom::Enough, read_room),
-            holds_values: value_of(VALUES) == Some("true"),
             // Workers can't be told any other address.
             gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
             redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),
@@ -386,7 +378,6 @@ mod tests {
             slots: 16384,
             weight: 3,
             room: Headroom::Enough,
-            holds_values: false,
             gatewayworker: None,
             redis: None,
             gateways: vec![],
@@ -410,7 +401,7 @@ mod tests {
     #[test]
     fn who_has_little_room_says_so() {
         for room in Headroom::ALL {
-            let facts = MemberFacts { room, holds_values: room.is_short(), ..facts() };
+            let facts = MemberFacts { room, ..facts() };
             assert_eq!(read(&facts.to_pairs().into_iter().collect()), Ok(facts));
         }
         let mut pairs: BTreeMap<_, _> = facts().to_pairs().into_iter().collect();

@@ -50,7 +50,6 @@ pub(super) struct Wiring {
     pub(super) seeds: watch::Receiver<Seeds>,
     pub(super) state: Arc<watch::Sender<MemberState>>,
     pub(super) room: watch::Receiver<Headroom>,
-    pub(super) values: watch::Receiver<bool>,
     pub(super) gateways: watch::Receiver<Vec<SocketAddrV4>>,
     pub(super) stop: CancellationToken,
 }
@@ -174,7 +173,7 @@ impl GossipTask {
         };
         let _listener = handle.with_chitchat(notify).await;
         let (mut said, mut room) = (self.roster.me().facts.clone(), Headroom::Enough);
-        let (mut values, mut gateways) = (false, Vec::new());
+        let mut gateways = Vec::new();
         let mut ended = std::pin::pin!(handle.termination_watcher());
         let mut tick = interval(Duration::from_millis(TICK_MS));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -212,7 +211,6 @@ impl GossipTask {
                 self.say(handle, &mut said).await;
             }
             self.say_room(handle, &mut room).await;
-            self.say_values(handle, &mut values).await;
             self.say_gateways(handle, &mut gateways).await;
             self.probe(handle);
         }
@@ -292,14 +290,6 @@ impl GossipTask {
         if std::mem::replace(said, room) != room {
             let text = facts::room_text(room);
             handle.with_chitchat(|it| it.self_node_state().set(facts::ROOM, text)).await;
-        }
-    }
-
-    /// Gossips whether this node holds values, if that has changed.
-    async fn say_values(&self, handle: &ChitchatHandle, said: &mut bool) {
-        let holds = *self.wiring.values.borrow();
-        if std::mem::replace(said, holds) != holds {
-            handle.with_chitchat(|it| it.self_node_state().set(facts::VALUES, holds)).await;
         }
     }
 

@@ -1,5 +1,5 @@
 //! Turns a snapshot into the outlook that the cores get: the view with its placements, and whether to serve.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::facts::MemberState;
@@ -50,8 +50,9 @@ impl PlacementCache {
     }
 }
 
-/// The outlook of a snapshot. `repaired` says whether everything that this node owns has its copies.
-pub fn outlook(
+/// The outlook of a snapshot, without `names` and `has_older_nodes`. `repaired` says whether everything that this node
+/// owns has its copies.
+fn outlook(
     snapshot: &Snapshot,
     slots: u16,
     repaired: bool,
@@ -80,7 +81,10 @@ pub fn outlook(
         },
     );
     Outlook {
-        has_older_nodes: snapshot.members.iter().any(|member| member.is_older()),
+        has_older_nodes: false,
+        names: BTreeMap::new(),
+        dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
+        memberships: snapshot.memberships.clone(),
         placement: cache.placement(view, slots),
         planned: cache.placement(&planned, slots),
         view: view.clone(),
@@ -114,11 +118,6 @@ impl Lookout {
         self.gate.remember(stable);
     }
 
-    /// Older nodes are refused, so those that are gone won't come back.
-    pub fn forget_older_nodes(&mut self) {
-        self.older.forget();
-    }
-
     /// The stable membership, in order.
     pub fn stable(&self) -> impl Iterator<Item = &NodeName> + Clone {
         self.gate.stable()
@@ -141,7 +140,9 @@ impl Lookout {
         if self.last.as_ref().is_some_and(|last| is_same(last, &seen)) {
             return None;
         }
-        let seen = Arc::new(seen);
+        // Most calls end above, so they don't copy the names of hundreds of nodes.
+        let names = snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone()));
+        let seen = Arc::new(Outlook { names: names.collect(), ..seen });
         self.last = Some(seen.clone());
         Some(seen)
     }
@@ -165,7 +166,7 @@ impl Lookout {
     }
 }
 
-/// Equal views have equal placements, so those needn't be compared.
+/// Equal views have equal placements, and equal live nodes have equal names, so those needn't be compared.
 fn is_same(one: &Outlook, other: &Outlook) -> bool {
     one.view == other.view
         && one.joining == other.joining
@@ -173,6 +174,8 @@ fn is_same(one: &Outlook, other: &Outlook) -> bool {
         && one.copies == other.copies
         && one.serving == other.serving
         && one.has_older_nodes == other.has_older_nodes
+        && one.dead == other.dead
+        && one.memberships == other.memberships
 }
 
 #[cfg(test)]
@@ -240,6 +243,20 @@ mod tests {
         assert_eq!(late.serving, Serving::Degraded, "time alone is news");
         let again = lookout.observe(&two, false, Millis(23_200)).unwrap();
         assert!(Arc::ptr_eq(&again.placement, &first.placement), "it was computed before");
+    }
+
+    #[test]
+    fn the_cores_learn_of_names_deaths_and_stable_memberships() {
+        let mut lookout = lookout();
+        let mut snapshot = seen(&[("a", MemberState::Up), ("b", MemberState::Joining)]);
+        let first = lookout.observe(&snapshot, true, Millis(0)).unwrap();
+        assert_eq!(first.names.values().map(NodeName::as_str).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(first.memberships, None);
+        snapshot.dead = vec![live_member("c", 3).id];
+        assert_eq!(lookout.observe(&snapshot, true, Millis(1)).unwrap().dead, [Incarnation(3)]);
+        snapshot.memberships = Some([vec![NameHash(1)]].into());
+        let last = lookout.observe(&snapshot, true, Millis(2)).unwrap();
+        assert_eq!(last.memberships, snapshot.memberships);
     }
 
     #[test]

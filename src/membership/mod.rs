@@ -87,7 +87,6 @@ pub struct Membership {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     state: Arc<watch::Sender<MemberState>>,
     room: watch::Sender<Headroom>,
-    values: watch::Sender<bool>,
     gateways: watch::Sender<Vec<SocketAddrV4>>,
     stop: DropGuard,
     task: JoinHandle<()>,
@@ -114,7 +113,6 @@ impl Membership {
         };
         let state = Arc::new(watch::Sender::new(state));
         let room = watch::Sender::new(Headroom::Enough);
-        let values = watch::Sender::new(false);
         let gateways = watch::Sender::new(Vec::new());
         let tasks = config.tasks.clone();
         let stop = CancellationToken::new();
@@ -123,7 +121,6 @@ impl Membership {
             transport: transport::ChannelTransport::new(gossip_out, gossip_in),
             state: state.clone(),
             room: room.subscribe(),
-            values: values.subscribe(),
             gateways: gateways.subscribe(),
             stop: stop.clone(),
             linked,
@@ -132,7 +129,7 @@ impl Membership {
         });
         let snapshots = shell.snapshots();
         let task = tasks.part("membership", shell.run());
-        Ok(Self { snapshots, state, room, values, gateways, stop: stop.drop_guard(), task })
+        Ok(Self { snapshots, state, room, gateways, stop: stop.drop_guard(), task })
     }
 
     /// The current snapshot, and each later one.
@@ -159,11 +156,6 @@ impl Membership {
     /// Through this sender, the node tells the others whether it has memory for more copies.
     pub fn room_setter(&self) -> watch::Sender<Headroom> {
         self.room.clone()
-    }
-
-    /// Through this sender, the node tells the others whether it holds values or jobs.
-    pub fn values_setter(&self) -> watch::Sender<bool> {
-        self.values.clone()
     }
 
     /// Through this sender, the node tells the others of the gateways in PHP that are registered at it.

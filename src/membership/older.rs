@@ -1,5 +1,5 @@
-//! Whether the cluster has nodes of an older version, which can't hold values. One that was here a moment ago counts, too:
-//! it may only be restarting, or out of reach. If values were stored meanwhile, it would be refused.
+//! Whether the cluster has nodes of an older version, which know no replica sets. One that was here a moment ago counts,
+//! too: it may only be restarting or out of reach, and couldn't read the frames of the newer version.
 use std::collections::BTreeMap;
 
 use super::snapshot::Snapshot;
@@ -27,11 +27,6 @@ impl OlderNodes {
         self.last_seen.retain(|_, seen| now.since(*seen) < REMEMBERED_MS);
         !self.last_seen.is_empty()
     }
-
-    /// Forgets those that are gone.
-    pub(super) fn forget(&mut self) {
-        self.last_seen.clear();
-    }
 }
 
 #[cfg(test)]
@@ -53,12 +48,12 @@ mod tests {
     #[test]
     fn an_older_node_counts_until_it_is_upgraded_or_has_been_gone_for_a_while() {
         let mut older = OlderNodes::default();
-        assert!(older.observe(&speaking(&[4, 3]), Millis(0)));
-        assert!(older.observe(&speaking(&[4]), Millis(1)), "it restarts");
-        assert!(!older.observe(&speaking(&[4, 4]), Millis(2)));
+        assert!(older.observe(&speaking(&[5, 4]), Millis(0)));
+        assert!(older.observe(&speaking(&[5]), Millis(1)), "it restarts");
+        assert!(!older.observe(&speaking(&[5, 5]), Millis(2)));
 
-        assert!(older.observe(&speaking(&[4, 3]), Millis(10)));
-        assert!(older.observe(&speaking(&[4]), Millis(9 + REMEMBERED_MS)));
-        assert!(!older.observe(&speaking(&[4]), Millis(10 + REMEMBERED_MS)));
+        assert!(older.observe(&speaking(&[5, 4]), Millis(10)));
+        assert!(older.observe(&speaking(&[5]), Millis(9 + REMEMBERED_MS)));
+        assert!(!older.observe(&speaking(&[5]), Millis(10 + REMEMBERED_MS)));
     }
 }

@@ -161,6 +161,7 @@ impl Roster {
             me: self.me.id.clone(),
             view,
             majority,
+            memberships: self.quorum.as_ref().map(|quorum| quorum.stable().clone()),
             targets: self.targets(&members, inputs.seeds),
             relays: relays(&self.me.id, &members, inputs.linked),
             seeds: inputs.seeds.addresses.clone(),

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use super::facts::{Census, MemberFacts, MemberState};
 use crate::memory::Headroom;
+use crate::ownership::quorum::Names;
 use crate::ownership::view::{Member, NameHash, View};
 use crate::protocol::contact::Target;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
-use crate::protocol::link::PROTOCOL_OF_VALUES;
+use crate::protocol::link::PROTOCOL_OF_REPLICA_SETS;
 
 /// A live node of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,9 +28,9 @@ impl LiveMember {
         Member { id: self.id.clone(), weight: self.facts.weight }
     }
 
-    /// Whether its version knows neither values nor queues nor messages between processes.
+    /// Whether its version keeps values without a history and a replica set.
     pub fn is_older(&self) -> bool {
-        self.facts.protocol < u32::from(PROTOCOL_OF_VALUES)
+        self.facts.protocol < u32::from(PROTOCOL_OF_REPLICA_SETS)
     }
 
     /// Whether it doesn't join any more.
@@ -74,6 +75,8 @@ pub struct Snapshot {
     pub view: View,
     /// Whether `partition` lets this node serve. It is false in a smaller part of a cluster that was cut apart.
     pub majority: bool,
+    /// With `partition = "majority"`, the stable memberships that this node counts.
+    pub memberships: Option<BTreeSet<Names>>,
     /// The addresses to link with: those of the other live members, of seeds, and of members lost of late.
     pub targets: Vec<Target>,
     /// For each live member without a direct link: the linked peers that can relay to it, the best

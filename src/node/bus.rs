@@ -11,7 +11,6 @@ use crate::api::Api;
 use crate::bus::{Bus, BusMembers, BusSpace, SharedNamespace, SharedSpace};
 use crate::delivery::event::ShardId;
 use crate::mailbox::ShardReceiver;
-use crate::membership::snapshot::LiveMember;
 use crate::membership::{Membership, Snapshot};
 use crate::peers::Peers;
 use crate::protocol::peer::{Lane, PeerFrame};
@@ -66,14 +65,11 @@ async fn follow(bus: Bus, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
     }
 }
 
-/// Nodes of older versions have no bus, and would close the link at its letters.
 fn members(snapshot: &Snapshot) -> BusMembers {
-    let has_bus = |member: &&Arc<LiveMember>| member.id != snapshot.me && !member.is_older();
-    let others = snapshot.members.iter().filter(has_bus).map(|member| member.id.incarnation);
-    let is_older = snapshot.me().is_some_and(LiveMember::is_older);
+    let others = snapshot.members.iter().filter(|member| member.id != snapshot.me);
     let has_found_them = snapshot.members.len() > 1 || !snapshot.seeded;
     BusMembers {
-        others: others.filter(|_| !is_older).collect(),
+        others: others.map(|member| member.id.incarnation).collect(),
         are_all: has_found_them && !snapshot.is_partial(),
     }
 }

@@ -149,7 +149,7 @@ pub(super) async fn take<L: Listener>(
         news.clone(),
         ground.clocks.cores,
     );
-    node.tasks.part("outlook", task.run(membership.snapshots(), membership.values_setter()));
+    node.tasks.part("outlook", task.run(membership.snapshots()));
     let (stats, moves) = (node.gateway.stats(), node.gateway.moves());
     let even_out = EvenOut::new(facts.clone(), stats, moves, membership.snapshots());
     node.tasks.part("even out", even_out.run());
@@ -195,5 +195,8 @@ fn alone(id: &NodeId, config: &Config) -> Outlook {
         copies,
         serving,
         has_older_nodes: false,
+        names: [(id.incarnation, id.name.clone())].into(),
+        dead: vec![],
+        memberships: None,
     }
 }

@@ -140,7 +140,7 @@ impl Greeting<'_> {
                 links,
             });
         }
-        self.mesh.too_old(&hello.node, version).map_or(Ok(version), refuse)
+        Ok(version)
     }
 
     fn certified(&self) -> Result<CertifiedNode, Unmet> {

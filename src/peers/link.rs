@@ -17,7 +17,7 @@ use super::frames::{FrameError, WireFrame};
 use super::lanes::LANES;
 use super::stats::{LinkCounters, LinkStatus};
 use crate::protocol::ids::NodeId;
-use crate::protocol::link::{CloseCode, Hello, LinkFrame, Refusal};
+use crate::protocol::link::{CloseCode, Hello, LinkFrame};
 use crate::protocol::peer::Lane;
 
 /// A node that doesn't answer a ping for this long makes room for a newcomer of its name.
@@ -200,11 +200,6 @@ impl Link {
     /// Ends the link to a process that is gone.
     pub(super) fn bury(&self) {
         self.give_up(LinkEnd::Dead, CloseCode::Dead);
-    }
-
-    /// Ends the link to a node that this one would refuse by now. That node learns why when it dials again.
-    pub(super) fn refuse(&self, refusal: &Refusal) {
-        self.give_up(LinkEnd::Invalid(refusal.to_string()), CloseCode::Refused);
     }
 
     /// Why this node ended the link, if it did.

@@ -69,7 +69,7 @@ use orbweb_tasks as tasks;
 
 use crate::protocol::contact::{Finding, Target};
 use crate::protocol::ids::{Incarnation, NodeId};
-use crate::protocol::link::{CloseCode, Hello, PROTOCOL_OF_VALUES, Refusal};
+use crate::protocol::link::{CloseCode, Hello, Refusal};
 use crate::protocol::peer::{Lane, PeerFrame};
 
 /// The part of the program that events of this file name in the log. `log.level` selects them by it.
@@ -182,21 +182,13 @@ struct Mesh {
     events: mpsc::Sender<PeerEvent>,
     gossip_in: mpsc::Sender<(SocketAddr, bytes::Bytes)>,
     started: Instant,
-    standing: MeshStanding,
+    /// Whether this node has ever had a link.
+    was_linked: AtomicBool,
     stop: CancellationToken,
     /// Dials, handshakes and other tasks that just stop.
     tasks: TaskTracker,
     /// Tasks of links, which send a last event before they stop.
     links: TaskTracker,
-}
-
-/// What decides about refusals, and changes while the node runs.
-#[derive(Default)]
-struct MeshStanding {
-    /// Whether this node has ever had a link.
-    was_linked: AtomicBool,
-    /// Whether it refuses nodes that can't hold values.
-    refuses_older: AtomicBool,
 }
 
 impl Peers {
@@ -230,7 +222,7 @@ impl Peers {
             events,
             gossip_in: ends.incoming,
             started: Instant::now(),
-            standing: MeshStanding::default(),
+            was_linked: AtomicBool::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             links: TaskTracker::new(),
@@ -275,17 +267,6 @@ impl Peers {
     pub fn bury(&self, node: &NodeId) {
         if let Some(link) = self.mesh.registry.routes().link(node.incarnation) {
             link.bury();
-        }
-    }
-
-    /// Sets whether nodes are refused whose version can't hold values. If so, it closes the links to those that are there.
-    /// Call it again and again: a link may have been in the making.
-    pub fn set_refuses_older(&self, refuses: bool) {
-        self.mesh.standing.refuses_older.store(refuses, Ordering::Relaxed);
-        for link in refuses.then(|| self.mesh.registry.links()).iter().flatten() {
-            if let Some(refusal) = self.mesh.too_old(&link.id, link.version) {
-                link.refuse(&refusal);
-            }
         }
     }
 
@@ -354,19 +335,11 @@ impl Mesh {
     }
 
     fn was_linked(&self) -> bool {
-        self.standing.was_linked.load(Ordering::Relaxed)
-    }
-
-    /// The refusal of a node that speaks this version with this one, if that is too old now. Older versions show its text.
-    fn too_old(&self, node: &NodeId, version: u16) -> Option<Refusal> {
-        let (name, refuses) = (&node.name, self.standing.refuses_older.load(Ordering::Relaxed));
-        (refuses && version < PROTOCOL_OF_VALUES).then(|| Refusal::Other(format!(
-            "the cluster holds values or jobs, and node {name} is of an older version that can't hold them (protocol {version}, not {PROTOCOL_OF_VALUES}): upgrade {name}"
-        )))
+        self.was_linked.load(Ordering::Relaxed)
     }
 
     fn linked_once(&self) {
-        self.standing.was_linked.store(true, Ordering::Relaxed);
+        self.was_linked.store(true, Ordering::Relaxed);
     }
 
     /// This node's hello, with proofs for the keys that this end exported from the session.

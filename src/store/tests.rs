@@ -17,11 +17,12 @@ fn owner() -> SharedCore {
     let id = NodeId { name: "a".parse().expect("a name"), incarnation: Incarnation(1) };
     let settings = Settings { slots: SLOTS, copies: 1, sessions: Sessions::default() };
     let (mut core, live) = (Core::new(id.incarnation, settings, 1), [id.incarnation].into());
+    let names = [(id.incarnation, id.name.clone())].into();
     let view = View::new([Member { id, weight: 1 }]);
     let placement = Arc::new(Placement::compute(&view, SLOTS));
     let (planned, serving) = (placement.clone(), Serving::Full);
     let outlook =
-        Outlook { view, placement, planned, live, copies: 1, serving, ..Outlook::default() };
+        Outlook { view, placement, planned, live, names, copies: 1, serving, ..Outlook::default() };
     core.handle(Event::Outlook(outlook.into()), Millis(0), &mut Vec::new());
     core.handle(Event::Tick, NOW, &mut Vec::new());
     SharedCore::new(core.into())

@@ -75,12 +75,8 @@ impl OutlookTask {
         }
     }
 
-    /// Runs until membership or the cores end. `values` tells other nodes whether this one holds values.
-    pub async fn run(
-        mut self,
-        mut snapshots: watch::Receiver<Arc<Snapshot>>,
-        values: watch::Sender<bool>,
-    ) {
+    /// Runs until membership or the cores end.
+    pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
         let mut again = interval(LOOK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         snapshots.mark_changed(); // the first one names the seeds
@@ -99,8 +95,6 @@ impl OutlookTask {
             let status = self.status.load();
             let repaired = status.slots_claiming == 0 && status.copies.unrepaired == 0;
             let now = (self.clock)();
-            values.send_replace(status.held.values > 0);
-            self.guard_values(&snapshot, status.held.values > 0);
             if let Some(names) = self.stable.recalled() {
                 self.lookout.remember(names);
             }
@@ -122,17 +116,6 @@ impl OutlookTask {
             let serving = self.outlook.load().serving;
             let notices = self.shortage.observe(serving, status.copies, now);
             notices.into_iter().for_each(Notice::log);
-        }
-    }
-
-    /// A node of an older version could neither hold values nor read the copies that have some. So all nodes refuse it
-    /// while any of them holds values.
-    fn guard_values(&mut self, snapshot: &Snapshot, holds_values: bool) {
-        let mut others = snapshot.members.iter().filter(|member| member.id != snapshot.me);
-        let refuses = holds_values || others.any(|member| member.facts.holds_values);
-        self.peers.set_refuses_older(refuses);
-        if refuses {
-            self.lookout.forget_older_nodes();
         }
     }
 

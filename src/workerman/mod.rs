@@ -32,7 +32,6 @@ fn reason_of(error: StoreError) -> &'static str {
         StoreError::Limit(_) | StoreError::TooLarge => "too_long",
         StoreError::NoMemory => "no_memory",
         StoreError::NoDisk => "no_disk",
-        StoreError::OlderNodes => "older_nodes",
         StoreError::Busy | StoreError::Unknown => "no_answer",
     }
 }

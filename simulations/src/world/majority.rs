@@ -16,6 +16,13 @@ pub(super) struct Majority {
     gossiped: BTreeMap<Incarnation, BTreeSet<Names>>,
 }
 
+impl Majority {
+    /// The stable memberships that the node counts.
+    pub(super) fn memberships(&self) -> &BTreeSet<Names> {
+        self.quorum.stable()
+    }
+}
+
 impl World {
     /// Whether `partition` lets a node serve that sees these nodes.
     pub(super) fn has_majority(&mut self, me: Incarnation, seen: &[Seen], stalled: bool) -> bool {

@@ -1,5 +1,6 @@
 //! The life of nodes, what they are told, and what they do.
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use rand::Rng;
@@ -201,11 +202,15 @@ impl World {
         let me = (&node.id, node.seeded);
         let serving =
             serving(&mut node.gate, &seen, me, (repaired, stalled, majority), Millis(self.now));
-        if !changed && node.allowed == Some(serving) {
+        let memberships = self.swarm.majority.then(|| node.majority.memberships());
+        let told = node.core.ownership().outlook().memberships.as_ref();
+        if !changed && node.allowed == Some(serving) && told == memberships {
             return Ok(());
         }
         node.allowed = Some(serving);
-        self.tell(by, Event::Outlook(outlook(&seen, self.swarm.slots, serving)))
+        let mut outlook = outlook(&seen, self.swarm.slots, serving);
+        Arc::make_mut(&mut outlook).memberships = memberships.cloned();
+        self.tell(by, Event::Outlook(outlook))
     }
 
     pub(super) fn tell(&mut self, node: Incarnation, event: Event) -> anyhow::Result<()> {

@@ -103,6 +103,7 @@ impl Core {
                 self.leaving = true;
                 self.ownership.leave();
             }
+            Event::GiveUpValues => self.ownership.give_up_values(now),
             Event::GoOn => {
                 self.router.search(&mut context(slots, &self.ownership, now, &mut out, actions));
             }
@@ -114,7 +115,7 @@ impl Core {
         loop {
             self.flush(&mut out, now, actions);
             self.ownership.send_gathered(now, &mut out);
-            if out.sends.is_empty() {
+            if out.sends.is_empty() && !self.ownership.has_gathered() {
                 break;
             }
         }
@@ -191,6 +192,9 @@ impl Core {
             }
             actions.extend(out.tellings.drain(..).map(Action::Tell));
             for mut sending in out.sends.drain(..) {
+                if self.ownership.outlook().has_older_nodes {
+                    sending.frame.downgrade();
+                }
                 let len = sending.to.len();
                 sending.to.retain(|node| *node != self.me);
                 let to_me = sending.to.len() < len;
@@ -246,6 +250,7 @@ impl Core {
             parked,
             channels: self.router.interests().channels(),
             copies,
+            missing_values: self.ownership.missing_values(),
             held: usage.parts,
             counts: self.ownership.counts(),
         }

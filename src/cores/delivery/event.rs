@@ -6,6 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::shared::Shared;
+use crate::ownership::MissingValues;
 use crate::ownership::copies::CopyReport;
 use crate::ownership::headroom::{Headroom, HeldBytes};
 pub use crate::ownership::out::Sending;
@@ -74,6 +75,8 @@ pub enum Event {
     Stored(u64),
     /// This node is to leave: hand over what it owns.
     Leave,
+    /// An operator gives up the values that only missing nodes have. The slots go on with what is here.
+    GiveUpValues,
     /// Time has passed; due work is done. Comes every [`TICK_MS`].
     Tick,
 }
@@ -308,6 +311,8 @@ pub struct CoreStatus {
     pub channels: u64,
     /// How well others hold the owned slots.
     pub copies: CopyReport,
+    /// The slots whose latest values are with missing nodes.
+    pub missing_values: MissingValues,
     /// The memory of the data held here, by its kinds.
     pub held: HeldBytes,
     /// Counters since the start.

@@ -198,7 +198,9 @@ impl Operations {
         if !matches!(part, OperationsToSend::From(number) if number > lowest) {
             queue.sent = now;
         }
-        let due = queue.pending.iter_mut().filter(|pending| match part {
+        // After a pause of this process, owners may have forgotten that they ran an operation.
+        let fresh = queue.pending.iter_mut().filter(|it| now.since(it.since) < OPERATION_MS);
+        let due = fresh.filter(|pending| match part {
             OperationsToSend::From(number) => pending.number >= number,
             OperationsToSend::Ends => pending.number == lowest || pending.number == highest,
         });
@@ -364,7 +366,7 @@ mod tests {
         assert!((0..5).all(|_| push(&mut operations, Millis(0)).is_some()));
         let (mut now, mut sent) = (Millis(0), Vec::new());
         for answered in [false, true, false] {
-            now = now + OPERATION_MS;
+            now = now + 4 * RETRY_MS;
             for (slot, part) in operations.silent(now) {
                 let due = operations.send(slot, part, Epoch::NONE, OWNER, now);
                 sent.push(due.iter().map(|operation| operation.number).collect::<Vec<_>>());

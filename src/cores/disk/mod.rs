@@ -24,8 +24,8 @@ use crate::protocol::ids::{Epoch, NodeName, Slot};
 use crate::protocol::peer::{Change, SlotCopy};
 pub use segment::{Segment, append};
 
-/// The format that this version writes.
-pub const FORMAT: u8 = 1;
+/// The format that this version writes. Format 2 adds the history of values to format 1.
+pub const FORMAT: u8 = 2;
 
 /// A piece of what is kept.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

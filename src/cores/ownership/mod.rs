@@ -57,7 +57,9 @@
 //!
 //! **Values.** The owner runs a request on a slot's values (`slot/values/running.rs`), and logs the result together with the
 //! reply (`slot/values.rs`). So the next owner can give a request that comes again its first reply
-//! (`data/values/replies.rs`). Jobs are values, too, and the owner knows the free workers (`slot/values/workers.rs`).
+//! (`data/values/replies.rs`). Only a replica set that a majority knows can commit values (`slot/values/replicas.rs`), and
+//! the next owner waits for one of these replicas (`across/claim/values.rs`). Of two tables, usually one wins as a
+//! whole (`data/values/merging.rs`). Jobs are values, too, and the owner knows the free workers (`slot/values/workers.rs`).
 //!
 //! **Backend.** The owner knows which users are online, which channels have subscribers (`slot/attendance.rs`), and which
 //! connections a user has (`slot/connections.rs`). If the operator's backend wants to know it, each change makes an event on
@@ -96,6 +98,7 @@ pub mod owner;
 mod slot;
 pub mod validate;
 
+pub use across::claim::MissingValues;
 pub(crate) use across::claim::{Asking, Stake};
 pub use across::{copies, disk, pull, replay, restore, telling};
 pub use cluster::{outlook, placement, quorum, serving, view};

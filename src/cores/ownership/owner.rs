@@ -7,6 +7,7 @@ use super::across::claim::Claims;
 use super::across::learner::Learning;
 use super::across::leases::Leases;
 use super::across::pull::Pulls;
+use super::across::registration::Registrations;
 use super::across::replication::Rounds;
 pub use super::across::slots::Roles;
 use super::across::slots::Slots;
@@ -39,6 +40,7 @@ pub struct Ownership {
     pub(super) pulls: Pulls,
     pub(super) strays: Strays,
     pub(super) leases: Leases,
+    pub(super) registrations: Registrations,
     pub(super) telling: ToldEvents,
     learning: Learning,
     rounds: Rounds,
@@ -56,6 +58,7 @@ impl Ownership {
             pulls: Pulls::default(),
             strays: Strays::default(),
             leases: Leases::default(),
+            registrations: Registrations::default(),
             telling: ToldEvents::default(),
             learning: Learning::default(),
             rounds: Rounds::default(),
@@ -81,6 +84,9 @@ impl Ownership {
             self.claims.note_view(outlook.view.len(), now);
         }
         self.node.outlook = outlook;
+        let SlotHost { outlook, abandoned, .. } = &mut self.node;
+        abandoned.retain(|_, missing| !outlook.names.values().any(|name| missing.contains(name)));
+        self.renew_registrations(before.has_older_nodes);
         self.slots.count_again();
         self.renew_claims(now, out);
         let (slots, outlook) = (&self.slots, &self.node.outlook);
@@ -119,6 +125,8 @@ impl Ownership {
         self.rounds.tick(&mut self.slots, &self.pulls.served, cx);
         self.pull_wanted(now, out);
         self.check_leases(now, out);
+        self.node.agenda.unreviewed.append(&mut self.node.agenda.unready);
+        self.send_batches(now, out);
         self.learning.check_founding(&self.node, now, out);
         self.announce_misplaced(now, out);
         self.report_strays(now, out);
@@ -134,9 +142,18 @@ impl Ownership {
     /// Sends what was gathered while an event was handled, such as changes for followers. The delivery core
     /// calls this after each event.
     pub fn send_gathered(&mut self, now: Millis, out: &mut Out) {
+        self.review_replicas(now, out);
         self.slots.send_tails(&mut self.node.context(now, out));
+        if std::mem::take(&mut self.node.agenda.is_urgent) {
+            self.slots.ask_to_follow(&self.pulls.served, &mut self.node.context(now, out));
+        }
         self.ask_for_leases(now, out);
         self.node.owed.pay(out);
+    }
+
+    /// Whether sending has left more to do.
+    pub fn has_gathered(&self) -> bool {
+        !self.node.agenda.unreviewed.is_empty()
     }
 
     /// Takes a frame for an owner, claimant or holder. Returns any other frame.
@@ -188,6 +205,12 @@ impl Ownership {
                     let node = &mut self.node;
                     state.into_iter().for_each(|state| state.note_kept(digest, whole, node));
                 }
+            }
+            PeerFrame::Register { number, sets } => {
+                self.handle_register(from, (number, &sets), now, out)
+            }
+            PeerFrame::Registered { number, rejected } => {
+                self.handle_registered(from, (number, &rejected), now, out);
             }
             PeerFrame::Covered => self.learning.cover(from, &self.node, out),
             other => return Some(other),

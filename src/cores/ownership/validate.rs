@@ -99,12 +99,21 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), Invalid> {
         PeerFrame::Prepare { slots: ranges, .. } | PeerFrame::Owned { slots: ranges, .. } => {
             in_order(ranges, slots)
         }
-        PeerFrame::Promise(ClaimAnswer { rejected: promised, live, vanished, .. }) => {
+        PeerFrame::Promise(ClaimAnswer {
+            rejected: promised,
+            live,
+            vanished,
+            replica_sets,
+            ..
+        }) => {
+            values::known_sets(replica_sets, slots)?;
             ensure(live.len().max(vanished.len()) <= LIVE_MAX, Invalid::Nodes)?;
             // An epoch of the receiver itself is harmless: it has claimed again since it asked.
             each_promised(promised, slots)
         }
-        PeerFrame::Fenced { slots: promised } => each_promised(promised, slots),
+        PeerFrame::Fenced { slots: promised }
+        | PeerFrame::Registered { rejected: promised, .. } => each_promised(promised, slots),
+        PeerFrame::Register { sets, .. } => values::registrations(sets, slots),
         PeerFrame::Pulled { copies, .. } => copies.iter().try_for_each(|copy| whole(copy, slots)),
         PeerFrame::Replicate { tails } => tails.iter().try_for_each(|tail| {
             ensure(tail.slot.0 < slots, Invalid::Slot)?;
@@ -172,7 +181,10 @@ fn whole(copy: &SlotCopy, slots: u16) -> Result<(), Invalid> {
         ensure(stream.channel.slot(slots) == copy.slot, Invalid::Slot)?;
         consistent(stream)
     })?;
-    let Some(RareCopy { removed, events, values }) = copy.rare.as_deref() else { return Ok(()) };
+    let Some(RareCopy { removed, events, values, table_part }) = copy.rare.as_deref() else {
+        return Ok(());
+    };
+    table_part.iter().try_for_each(values::table_part)?;
     values.iter().try_for_each(|values| values::copy(values, copy.slot, slots))?;
     if let Some(EventsCopy { waiting, past }) = events {
         ensure(waiting.len() <= EVENTS_MAX, Invalid::Copy)?;
@@ -230,6 +242,8 @@ fn sound(change: &Change, slot: Slot, slots: u16) -> Result<(), Invalid> {
             few(past)?;
             subject
         }
+        Change::ForgetGateways { .. } => return Ok(()),
+        Change::TakeOverValues { epoch, .. } => return ensure(known(*epoch), Invalid::Count),
         Change::Values { change, .. } => return values::copy(change, slot, slots),
         Change::ForgetValues { keys } => {
             return ensure(keys.iter().all(|it| it.key.slot(slots) == slot), Invalid::Slot);
@@ -355,6 +369,7 @@ mod tests {
                 vanished,
                 last,
                 brief: None,
+                replica_sets: vec![],
             };
             check(&PeerFrame::Promise(promise), 64)
         };

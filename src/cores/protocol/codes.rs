@@ -39,6 +39,8 @@ crate::named_enum! {
         NoMemory = 507: "not enough memory on the node",
         /// A node that must hold the data acknowledges only what its disk has, and can't write to it; try again later.
         NoDisk = 508: "the node can't write to its disk",
+        /// The nodes that hold these values are missing. The request didn't run; try again later.
+        NoReplica = 509: "the replicas of these values are missing",
     }
 }
 
@@ -50,7 +52,8 @@ impl ErrorCode {
 
     /// Whether SDKs retry by themselves.
     pub fn temporary(self) -> bool {
-        matches!(self, Self::Internal | Self::TooManyRequests | Self::NoMemory | Self::NoDisk)
+        let lacks = matches!(self, Self::NoMemory | Self::NoDisk | Self::NoReplica);
+        lacks || matches!(self, Self::Internal | Self::TooManyRequests)
     }
 }
 

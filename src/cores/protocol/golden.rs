@@ -7,6 +7,7 @@
 //! [`super::link::PROTOCOL_MAX`].
 mod frames;
 mod parts;
+mod replicas;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +32,8 @@ const FRAMES: &str = concat!(
     include_str!("../../../tests/golden/frames-1.txt"),
     include_str!("../../../tests/golden/frames-2.txt"),
     include_str!("../../../tests/golden/frames-3.txt"),
-    include_str!("../../../tests/golden/frames-4.txt")
+    include_str!("../../../tests/golden/frames-4.txt"),
+    include_str!("../../../tests/golden/frames-5.txt")
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/golden/link-frames-1.txt");
 
@@ -106,7 +108,7 @@ fn pack(value: &impl Serialize) -> Vec<u8> {
 
 #[test]
 fn frames_between_cores_are_those_of_released_versions() {
-    let frames = [requests(), orders(), ownership()].concat();
+    let frames = [requests(), orders(), ownership(), replicas::frames()].concat();
     compare(&frames, FRAMES, pack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
     let encoded: Vec<Vec<u8>> = frames.iter().map(pack).collect();
     assert_all_shown::<PeerFrame>(&encoded);

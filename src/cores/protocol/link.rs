@@ -14,9 +14,9 @@ use super::packed;
 /// The protocol's name in TLS. A change that no negotiation can bridge needs a new name.
 pub const ALPN: &[u8] = b"orbweb/1";
 /// The oldest version of peer frames that this build speaks.
-pub const PROTOCOL_MIN: u16 = 3;
-/// The newest version of peer frames that this build speaks. Version 3 is that of the released version, and has the
-/// frames in `tests/golden/frames-1.txt` to `frames-3.txt`. Version 4 adds those in `frames-4.txt`.
+pub const PROTOCOL_MIN: u16 = 4;
+/// The newest version of peer frames that this build speaks. Version 4 is that of release 0.3, and has the
+/// frames in `tests/golden/frames-1.txt` to `frames-4.txt`. Version 5 adds those in `frames-5.txt`.
 ///
 /// To add a frame, or a field to one:
 ///
@@ -25,14 +25,14 @@ pub const PROTOCOL_MIN: u16 = 3;
 ///    frame under the version that the constant names in `src/cores/protocol/peer.rs`, and handle it in
 ///    `Ownership::handle` or `Router::handle`.
 /// 3. Send it only to nodes that speak the new version: others close the link when they read a kind or a field that
-///    they don't know. `PeerEvent::Up` and `membership::Facts` have the version of each node. The cores must also
-///    know it of nodes that were taken for dead: those may live, and pull copies.
+///    they don't know. `Outlook::has_older_nodes` says whether there are any, and `PeerFrame::downgrade` then removes
+///    the new fields.
 /// 4. Check its content in `src/cores/ownership/validate.rs`.
 /// 5. Add a sample to `src/cores/protocol/golden/frames.rs`. The test prints its line for `tests/golden/frames-N.txt`,
 ///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
-pub const PROTOCOL_MAX: u16 = 4;
-/// The first version with values, queues and messages between processes.
-pub const PROTOCOL_OF_VALUES: u16 = 4;
+pub const PROTOCOL_MAX: u16 = 5;
+/// The first version in which values have a history and a replica set.
+pub const PROTOCOL_OF_REPLICA_SETS: u16 = 5;
 /// Longest gossip message: chitchat caps a delta at 65,507 bytes, and a digest of 1,000 nodes adds
 /// 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

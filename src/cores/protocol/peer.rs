@@ -4,11 +4,13 @@
 mod change;
 mod claim;
 mod copy;
+mod downgrade;
 mod event;
 mod interest;
 mod operation;
 mod order;
 mod question;
+mod replicas;
 mod slots;
 mod value;
 
@@ -33,11 +35,15 @@ pub use interest::{ChannelInterest, Mark, SlotInterest, Span};
 pub use operation::{Body, Operation, Outcome};
 pub use order::{Act, Found, FoundChannel, Order, Selection, Subscription};
 pub use question::{Answer, Attribute, Query, Subscribed};
+pub use replicas::{KnownReplicaSet, Registration, ReplicaSet};
 pub use slots::{
     ComparedSlot, HeldCopy, KeptSlot, RangeTerm, SlotDigest, SlotEpoch, SlotRange, SlotTerm,
     SlotTops, StreamTop,
 };
-pub use value::{ForgottenKey, ReplyCopy, ValueCopy, ValuesCopy};
+pub use value::{
+    ChangeLink, EpochChanges, ForgottenKey, HistoryOrigin, ReplyCopy, TablePart, TableVersion,
+    ValueCopy, ValueHistory, ValuesCopy,
+};
 
 /// Longest frame: an answer full of publications of the greatest length.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
@@ -386,6 +392,23 @@ pub enum PeerFrame {
     Bus {
         /// The letter. Only the buses read it.
         letter: Bytes,
+    },
+
+    // Version 5.
+    /// Asks the receiver to remember replica sets, and to promise their slots to the sender (data lane). It has all
+    /// sets that have changed since the last frame that the receiver has answered.
+    Register {
+        /// The highest number that the sender has given to a change of sets.
+        number: u64,
+        /// The sets.
+        sets: Vec<Registration>,
+    },
+    /// The answer to `Register` (control lane).
+    Registered {
+        /// The number of that frame.
+        number: u64,
+        /// Slots for which the sender has promised a higher epoch, and that epoch.
+        rejected: Vec<SlotEpoch>,
     },
 }
 

@@ -153,7 +153,7 @@ impl ValueRequest {
 pub struct ValueOperation {
     /// The request.
     pub request: Arc<ValueRequest>,
-    /// Whether another node may have got it, too, and run it.
+    /// Whether another node may have got it, too, and run it. Only owners of version 4 read this.
     pub moved: bool,
 }
 

@@ -47,22 +47,6 @@ async fn versions_without_one_in_common_are_refused_naming_both() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_can_not_hold_values_loses_its_link_and_is_told_why() {
-    let secret = Secret::generate();
-    let mut old = Setup::new("old", &secret).with(|config| config.versions = 3..=3).start();
-    let (mut new, mut other) = (node("new", &secret), node("other", &secret));
-    link(&mut old, &mut new).await;
-    link(&mut other, &mut new).await;
-    new.peers.set_refuses_older(true);
-    assert!(new.down(&old.id).await.to_string().ends_with("upgrade old"));
-    let (reason, fatal) = old.refused().await;
-    assert!(reason.to_string().starts_with("the cluster holds values") && !fatal, "{reason}");
-    assert_eq!(new.linked().len(), 1);
-    new.peers.set_refuses_older(false);
-    old.up(&new.id).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_link_speaks_the_newest_version_that_both_ends_do() {
     for (one, other, common) in [(1..=2, 1..=1, 1), (1..=1, 1..=2, 1), (1..=2, 1..=3, 2)] {
         let secret = Secret::generate();

@@ -84,6 +84,9 @@ fn outlook(nodes: &[Incarnation]) -> Outlook {
     let placement = Arc::new(Placement::compute(&view, SLOTS));
     Outlook {
         has_older_nodes: false,
+        names: nodes.iter().map(|node| (*node, member(node).id.name)).collect(),
+        dead: vec![],
+        memberships: None,
         view,
         planned: placement.clone(),
         placement,

@@ -15,6 +15,7 @@ mod orders;
 mod owners;
 mod reads;
 mod removal;
+mod replicas;
 mod status;
 mod subscriptions;
 mod unsynced;
@@ -34,11 +35,11 @@ use crate::delivery::router::{QUESTION_BYTES_MAX, QUESTIONS_MAX};
 use crate::ownership::outlook::Outlook;
 use crate::ownership::placement::Placement;
 use crate::ownership::serving::Serving;
-use crate::ownership::view::{Member, View};
+use crate::ownership::view::{Member, NameHash, View};
 use crate::protocol::backend::EventBatch;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
-use crate::protocol::ids::{ClientId, NodeId, Position};
+use crate::protocol::ids::{ClientId, NodeId, NodeName, Position};
 use crate::protocol::message::{ClientInfo, History, Message};
 use crate::protocol::peer::{
     Act, Answer, Body, ChannelInterest, Query, SlotInterest, Span, Subscribed,
@@ -46,6 +47,8 @@ use crate::protocol::peer::{
 use crate::protocol::user::{Revoked, Status, USER_SUBSCRIPTIONS_MAX, UserChange, UserState};
 
 const SLOTS: u16 = 16;
+/// A node whose incarnation is higher by this has the same name.
+const RESTARTED: u128 = 1_000;
 const SESSIONS: Sessions = Sessions { offline_after_ms: 10_000, ttl_ms: 120_000 };
 const SETTINGS: Settings = Settings { slots: SLOTS, copies: 2, sessions: SESSIONS };
 const OPTIONS: ChannelOptions =
@@ -90,6 +93,10 @@ struct Mesh {
     /// How many nodes are to hold each slot.
     copies: u8,
     has_older_nodes: bool,
+    /// These nodes reach only each other.
+    cut: Vec<Incarnation>,
+    /// The stable membership, with `partition = "majority"`.
+    stable: Option<Vec<Incarnation>>,
 }
 
 impl Mesh {
@@ -120,6 +127,8 @@ impl Mesh {
             announced: vec![],
             copies,
             has_older_nodes: false,
+            cut: vec![],
+            stable: None,
         };
         mesh.see(&nodes);
         mesh.run(500);
@@ -151,10 +160,15 @@ impl Mesh {
             copies,
             serving,
             has_older_nodes: self.has_older_nodes,
+            memberships: self.stable.as_ref().map(|stable| {
+                [stable.iter().map(|node| NameHash::of(&name(*node))).collect()].into()
+            }),
+            ..Outlook::default()
         };
         for node in to {
             let mut outlook = outlook.clone();
             outlook.live.insert(*node);
+            outlook.names = outlook.live.iter().map(|node| (*node, name(*node))).collect();
             self.tell(*node, Event::Outlook(Arc::new(outlook)));
         }
     }
@@ -173,7 +187,8 @@ impl Mesh {
                             PeerFrame::Owned { .. } => self.announced.extend(&to),
                             _ => {}
                         }
-                        queue.extend(to.into_iter().map(|to| {
+                        let is_near = |to: &_| self.cut.contains(to) == self.cut.contains(&node);
+                        queue.extend(to.into_iter().filter(is_near).map(|to| {
                             (to, Event::Frames { from: node, frames: vec![frame.clone()] })
                         }));
                     }
@@ -347,11 +362,12 @@ impl Mesh {
     }
 }
 
+fn name(node: Incarnation) -> NodeName {
+    format!("n{}", node.0 % RESTARTED).parse().expect("a name")
+}
+
 fn view(nodes: &[Incarnation]) -> View {
-    let id = |node: &Incarnation| NodeId {
-        name: format!("n{}", { node.0 }).parse().expect("a name"),
-        incarnation: *node,
-    };
+    let id = |node: &Incarnation| NodeId { name: name(*node), incarnation: *node };
     View::new(nodes.iter().map(|node| Member { id: id(node), weight: 1 }))
 }
 

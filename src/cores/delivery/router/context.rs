@@ -34,15 +34,7 @@ impl Context<'_> {
             Ask::Read(Query::Values(query)) => Some(query.slot(self.slots)),
             _ => return Ok(self.slot(channel)),
         };
-        match self.has_older_nodes() {
-            true => Err(ErrorCode::NotAvailable),
-            false => slot.filter(|slot| slot.0 < self.slots).ok_or(ErrorCode::BadRequest),
-        }
-    }
-
-    /// Whether an owner may be unable to read frames about values.
-    pub(super) fn has_older_nodes(&self) -> bool {
-        self.ownership.outlook().has_older_nodes
+        slot.filter(|slot| slot.0 < self.slots).ok_or(ErrorCode::BadRequest)
     }
 
     /// The node to which a slot belongs.

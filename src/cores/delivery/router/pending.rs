@@ -56,9 +56,7 @@ impl Operations {
     ) {
         let epoch = context.ownership.promised(slot);
         for operation in self.send(slot, part, epoch, owner, context.now) {
-            if !(matches!(operation.body, Body::Values(_)) && context.has_older_nodes()) {
-                context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
-            }
+            context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
         }
     }
 

@@ -81,8 +81,7 @@ pub(super) struct PendingQuestion {
 
 impl PendingQuestion {
     fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
-        let is_too_new = matches!(self.query, Query::Values(_)) && context.has_older_nodes();
-        if self.asked.is_some() && self.query.is_once() || is_too_new {
+        if self.asked.is_some() && self.query.is_once() {
             return;
         }
         (self.asked, self.sent, self.retry_ms) = (Some(owner), context.now, RETRY_MS);

@@ -11,6 +11,7 @@ mod question;
 mod quiet;
 mod silence;
 mod takers;
+mod values;
 mod won;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,6 @@ use super::pull::Pulls;
 use super::slots::Slots;
 use crate::mutant::{Rule, without};
 use crate::ownership::cluster::departures::{INCOMPLETE_MS, Missing};
-use crate::ownership::cluster::outlook::Outlook;
 use crate::ownership::cluster::ranges::ranges_by_term;
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::host::SlotHost;
@@ -37,6 +37,8 @@ use backoff::Backoff;
 use question::ClaimQuestion;
 use quiet::Quiet;
 use takers::Takers;
+pub use values::MissingValues;
+use values::ValueEvidence;
 
 /// After a lost claim, a node pauses before it claims the slot again. If it then keeps the slot for this long, its next
 /// pause is short again.
@@ -60,18 +62,20 @@ pub(crate) struct Claim {
     received: u64,
     /// When the slots were won. The claim then stays open for answers that come later.
     won: Option<Millis>,
+    values: ValueEvidence,
 }
 
 impl Claim {
-    fn ask(&mut self, node: Incarnation, outlook: &Outlook, now: Millis, out: &mut Out) {
+    fn ask(&mut self, node: Incarnation, now: Millis, out: &mut Out) {
         self.asked.insert(node, AskedNode::new(now));
         self.passed_over.remove(&node);
-        self.question.send(node, 0, outlook, out);
+        self.question.send(node, 0, out);
     }
 
-    /// Also asks the nodes of `live` that weren't asked yet, except those that this node saw vanish.
+    /// Also asks the nodes of `live` that weren't asked yet, except those that this node saw vanish. A claim that is
+    /// won asks them only while it waits for values.
     fn learn_of(&mut self, live: &[Incarnation], host: &SlotHost, now: Millis, out: &mut Out) {
-        if self.won.is_some() {
+        if self.won.is_some() && self.values.open.is_empty() {
             return;
         }
         for node in live.iter().copied() {
@@ -79,7 +83,7 @@ impl Claim {
                 self.passed_over.insert(node);
             }
             if !self.asked.contains_key(&node) && !host.departures.has(node) {
-                self.ask(node, &host.outlook, now, out);
+                self.ask(node, now, out);
             }
         }
     }
@@ -186,10 +190,11 @@ impl Claims {
         }
     }
 
-    /// Ends a claim that was won. No further answer counts. `missing`: which nodes are missing now, if all have answered.
+    /// Ends a claim that was won, except for the slots that wait for their values. `missing`: which nodes are missing now,
+    /// if all have answered.
     fn end(&mut self, number: u64, missing: Option<Missing>, slots: &mut Slots) {
-        let Some(claim) = self.open.remove(&number) else { return };
-        for slot in claim.slots {
+        let Some(claim) = self.open.get_mut(&number) else { return };
+        for slot in claim.slots.extract_if(.., |slot| !claim.values.open.contains(slot)) {
             let Some(owned) = slots.get_mut(slot).and_then(SlotState::owner_mut) else {
                 continue;
             };
@@ -198,6 +203,9 @@ impl Claims {
                 owned.unheard = vec![];
             }
             owned.missing = missing.unwrap_or(owned.missing);
+        }
+        if claim.slots.is_empty() {
+            self.open.remove(&number);
         }
     }
 }
@@ -259,8 +267,9 @@ impl Ownership {
             begun: now,
             received: self.node.parked.received(),
             won: None,
+            values: ValueEvidence::default(),
         };
-        outlook.live.iter().for_each(|node| claim.ask(*node, outlook, now, out));
+        outlook.live.iter().for_each(|node| claim.ask(*node, now, out));
         self.claims.open.insert(number, claim);
     }
 
@@ -283,6 +292,7 @@ impl Ownership {
         if let Some(claim) = self.claims.open.get_mut(&number) {
             let same = if brief.sees_same { &claim.question.live[..] } else { &[] };
             claim.learn_of(&[same, &answer.live].concat(), &self.node, now, out);
+            claim.values.note(from, &answer.replica_sets, &mut self.node.registry, now);
         }
         let SlotHost { me, departures, outlook, .. } = &mut self.node;
         departures.hear(&answer.vanished, (*me, outlook), now);
@@ -353,6 +363,7 @@ impl Ownership {
     /// Wins the claim once each node that was asked has answered or counts as missing. Ends the claim once
     /// all have answered, or some time after it was won.
     pub(crate) fn check_claim(&mut self, number: u64, now: Millis, out: &mut Out) {
+        self.decide_values(number, false, now);
         let Some(claim) = self.claims.open.get(&number) else { return };
         let complete = claim.asked.values().all(AskedNode::done);
         let ready = claim.asked.values().all(|asked| asked.done() || asked.missing);

@@ -28,6 +28,8 @@ struct WantedCopy {
     owner_has_it: bool,
     /// The copy has all changes up to this index: they were committed when this node asked for it.
     copied: u64,
+    /// Whether requests wait for it.
+    urgent: bool,
     /// The pull that brings it.
     pull: Option<u64>,
 }
@@ -57,14 +59,16 @@ impl Copying {
     }
 
     /// The owner and the slots of the next pull. `None` if there is nothing more to pull, or enough is on its
-    /// way.
+    /// way. Urgent copies go first, and may take one pull more.
     fn next(&self, pulls: &Pulls) -> Option<(Incarnation, Vec<Slot>)> {
         let coming = self.0.values().filter(|wanted| wanted.comes(pulls));
         let coming: BTreeSet<Option<u64>> = coming.map(|wanted| wanted.pull).collect();
-        if coming.len() >= FOLLOW_PULLS_MAX {
+        let urgent = self.0.values().any(|wanted| wanted.urgent && !wanted.comes(pulls));
+        if coming.len() >= FOLLOW_PULLS_MAX + usize::from(urgent) {
             return None;
         }
-        let idle = || self.0.iter().filter(|(_, wanted)| !wanted.comes(pulls));
+        let is_next = move |wanted: &WantedCopy| wanted.urgent == urgent && !wanted.comes(pulls);
+        let idle = || self.0.iter().filter(move |(_, wanted)| is_next(wanted));
         let owner = idle().next()?.1.owner;
         let of_owner = idle().filter(|(_, wanted)| wanted.owner == owner);
         Some((owner, of_owner.map(|(slot, _)| *slot).take(SLOTS_PER_PULL).collect()))
@@ -94,7 +98,8 @@ impl Ownership {
         out: &mut Out,
     ) {
         let mut held = Vec::new();
-        for FollowedSlot { slot, term, number, digest, committed } in slots.iter().copied() {
+        for FollowedSlot { slot, term, number, digest, committed, urgent } in slots.iter().copied()
+        {
             let epoch = Epoch { term, owner };
             // From now on, the owner may count on this copy.
             if let Some(state) = self.slots.get_mut(slot) {
@@ -116,9 +121,10 @@ impl Ownership {
                 held.push(HeldCopy { slot, term, number });
             } else if self.node.journal.unsynced.has_copy(HeldCopy { slot, term, number }) {
                 // The owner asks again, because the disk is slow.
-            } else if let Some(wanted) = self.pulls.copying.0.get(&slot)
+            } else if let Some(wanted) = self.pulls.copying.0.get_mut(&slot)
                 && (wanted.term, wanted.number) == (term, number)
             {
+                wanted.urgent |= urgent;
                 // The owner asks again, so it isn't sending the copy.
                 if let Some(pull) = wanted.pull {
                     self.pulls.drop_if_lost(pull, now);
@@ -126,7 +132,7 @@ impl Ownership {
             } else {
                 let owner_has_it = state.coverage().owner_has_it();
                 let (pull, copied) = (None, 0);
-                let wanted = WantedCopy { owner, term, number, owner_has_it, copied, pull };
+                let wanted = WantedCopy { owner, term, number, owner_has_it, copied, urgent, pull };
                 self.pulls.copying.0.insert(slot, wanted);
             }
         }
@@ -203,7 +209,7 @@ mod tests {
             copies: 1,
             serving,
             joining: vec![],
-            has_older_nodes: false,
+            ..Outlook::default()
         })
     }
 
@@ -212,7 +218,14 @@ mod tests {
         let [me, owner] = [1, 2].map(Incarnation);
         let mut ownership = Ownership::new(me, 1, 1, Sessions::default(), 0);
         ownership.set_outlook(outlook(&[me, owner]), Millis(1), &mut Out::default());
-        let wanted = FollowedSlot { slot: Slot(0), term: 9, number: 1, digest: 7, committed: true };
+        let wanted = FollowedSlot {
+            slot: Slot(0),
+            term: 9,
+            number: 1,
+            digest: 7,
+            committed: true,
+            urgent: false,
+        };
         let mut out = Out::default();
         ownership.handle_follow(owner, &[wanted], Millis(2), &mut out);
         let pulls = |out: &Out| {

@@ -1,5 +1,5 @@
 //! Has other nodes confirm that this one still owns its slots. `slot/lease.rs` says what for.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::lease::LEASE_MS;
@@ -12,6 +12,8 @@ use crate::protocol::time::Millis;
 
 /// If this process has handled nothing for this long, it was held up. Another node may own its slots by now.
 const STALL_MS: u64 = 300;
+/// A lease has ended after this time, even if the owner's clock runs slower than that of its witness.
+const GIVEN_MS: u64 = LEASE_MS / 4 * 5;
 /// Slots named in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;
 
@@ -21,8 +23,11 @@ pub(crate) struct Leases {
     /// When each question was asked, by its number. A question is kept as long as an answer can be of use.
     questions: BTreeMap<u64, Millis>,
     numbers: u64,
-    /// When the last question was asked that a witness has confirmed, by slot and term. Empty if one witness is enough.
+    /// When the last question was asked that a witness has confirmed, by slot and term. Empty if one witness is
+    /// enough, and no values are read.
     confirmed: BTreeMap<(Slot, u64, Incarnation), Millis>,
+    /// When this node last confirmed a slot of each owner.
+    given: BTreeMap<Incarnation, Millis>,
     /// When something was handled last.
     handled: Option<Millis>,
 }
@@ -33,25 +38,31 @@ impl Leases {
         self.handled.is_some_and(|last| now.since(last) >= STALL_MS)
     }
 
-    /// Notes that a witness confirms a question of the time `at`. If the `needed` number of witnesses have confirmed
-    /// the slot lately, returns the time of the oldest of their questions.
+    /// Milliseconds until all leases have ended that this node gave an owner.
+    pub(super) fn given_ms(&self, owner: Incarnation, now: Millis) -> u32 {
+        self.given.get(&owner).map_or(0, |at| GIVEN_MS.saturating_sub(now.since(*at)) as u32)
+    }
+
+    /// Notes that a witness confirms a question of the time `at`. If enough witnesses have confirmed the slot lately,
+    /// returns the time of the oldest of their questions.
     fn count(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,
         witness: Incarnation,
         at: Millis,
-        needed: usize,
+        are_enough: impl Fn(&[Incarnation]) -> bool,
     ) -> Option<Millis> {
-        if needed == 1 {
+        if are_enough(&[witness]) {
             return Some(at);
         }
         let last = self.confirmed.entry((slot, term, witness)).or_insert(at);
         *last = at.max(*last);
         let all = (slot, term, Incarnation(0))..=(slot, term, Incarnation(u128::MAX));
-        let times = self.confirmed.range(all).map(|(_, time)| *time);
-        let mut times: Vec<Millis> = times.filter(|time| at.since(*time) < LEASE_MS).collect();
-        times.sort_unstable();
-        times.into_iter().nth_back(needed - 1)
+        let all = self.confirmed.range(all).map(|((.., witness), time)| (*time, *witness));
+        let mut latest: Vec<_> = all.filter(|(time, _)| at.since(*time) < LEASE_MS).collect();
+        latest.sort_unstable_by(|one, other| other.cmp(one));
+        let witnesses: Vec<Incarnation> = latest.iter().map(|(_, witness)| *witness).collect();
+        (0..latest.len()).find(|last| are_enough(&witnesses[..=*last])).map(|last| latest[last].0)
     }
 }
 
@@ -76,7 +87,10 @@ impl Ownership {
         // A slot may be lost since. Its term is the new owner's by now, and isn't this node's to ask about.
         for slot in due.into_iter().filter(|slot| self.slots.owns(*slot)) {
             let term = self.slots.promised(slot).term;
-            for node in self.node.outlook.witnesses(self.node.me, slot) {
+            let set = self.slots.get(slot).and_then(|it| it.owner()?.values.set.as_deref());
+            let followers = set.iter().flat_map(|set| &set.replicas).map(|it| it.incarnation);
+            let witnesses = self.node.outlook.witnesses(self.node.me, slot).chain(followers);
+            for node in witnesses.filter(|node| *node != self.node.me).collect::<BTreeSet<_>>() {
                 asked.entry(node).or_default().push(SlotTerm { slot, term });
             }
         }
@@ -95,6 +109,7 @@ impl Ownership {
     pub(crate) fn check_leases(&mut self, now: Millis, out: &mut Out) {
         self.leases.questions.retain(|_, at| now.since(*at) < PARKED_MS);
         self.leases.confirmed.retain(|_, at| now.since(*at) < PARKED_MS);
+        self.leases.given.retain(|_, at| now.since(*at) < GIVEN_MS);
         for slot in std::mem::take(&mut self.node.agenda.confirming) {
             let Some(owned) = self.slots.get_mut(slot).and_then(SlotState::owner_mut) else {
                 continue;
@@ -102,7 +117,7 @@ impl Ownership {
             if owned.lease.was_asked_lately(now) {
                 self.node.agenda.confirming.insert(slot);
             } else if owned.lease.give_up() && self.node.parked.waits(slot) {
-                owned.is_current(slot, &mut self.node.context(now, out));
+                self.serve_parked(slot, now, out);
             }
         }
     }
@@ -126,6 +141,7 @@ impl Ownership {
         let outlook = &self.node.outlook;
         let is_cut_off = outlook.required() == 0 && outlook.view.len() < outlook.copies_wanted();
         if !confirmed.is_empty() && !is_cut_off {
+            self.leases.given.insert(owner, now);
             let slots = confirmed;
             out.send(owner, Lane::Control, PeerFrame::Confirmed { number, slots });
         }
@@ -141,12 +157,25 @@ impl Ownership {
         out: &mut Out,
     ) {
         let Some(at) = self.leases.questions.get(&number).copied() else { return };
-        let needed = self.node.outlook.confirmations();
+        let (me, outlook) = (self.node.me, self.node.outlook.clone());
+        let needed = outlook.confirmations();
         for of @ SlotTerm { slot, term } in slots {
-            if let Some(owned) = self.slots.owned_in(slot, term)
-                && let Some(at) = self.leases.count(of, witness, at, needed)
-            {
-                owned.notes.lease.confirm(at, now);
+            let Some(owned) = self.slots.owned_in(slot, term) else { continue };
+            let mut confirmed = self.leases.count(of, witness, at, |all| all.len() >= needed);
+            confirmed.into_iter().for_each(|at| owned.notes.lease.confirm(at, now));
+            let values = &mut owned.notes.values;
+            if let Some(set) = values.set.as_deref() {
+                // The next owner hears from a replica, and from a majority that knows the set.
+                let knows_set = |node| self.registrations.has(node, set.number);
+                let are_enough = |all: &[Incarnation]| {
+                    let confirms = |node| node == me || all.contains(&node) && knows_set(node);
+                    set.replicas.iter().all(|it| confirms(it.incarnation))
+                        || outlook.is_majority(confirms)
+                };
+                let at = self.leases.count(of, witness, at, are_enough);
+                (values.confirmed, confirmed) = (values.confirmed.max(at), confirmed.or(at));
+            }
+            if confirmed.is_some() {
                 self.serve_parked(slot, now, out);
             }
         }

@@ -8,6 +8,7 @@ pub(crate) mod learner;
 pub(crate) mod leases;
 mod promise;
 pub mod pull;
+pub(crate) mod registration;
 pub mod replay;
 pub(crate) mod replication;
 mod requests;

@@ -148,14 +148,14 @@ impl Slots {
     }
 
     /// Asks followers that have no whole copy to pull one.
-    fn ask_to_follow(&mut self, served: &Served, cx: &mut SlotContext<'_>) {
+    pub(crate) fn ask_to_follow(&mut self, served: &Served, cx: &mut SlotContext<'_>) {
         let mut asked: BTreeMap<Incarnation, Vec<FollowedSlot>> = BTreeMap::new();
         cx.node.agenda.unfollowed.retain(|slot| {
             let sends = |node| served.has(node, *slot, cx.now);
             let Some(mut owned) = self.owned(*slot) else { return false };
-            let term = owned.term();
+            let (term, taken_over) = (owned.term(), owned.notes.values.taken_over);
             let Some((log, holding)) = owned.log_and_holding() else { return false };
-            !log.ask_to_follow((term, holding), sends, cx.now, &mut asked)
+            !log.ask_to_follow((term, holding, taken_over), sends, cx.now, &mut asked)
         });
         for (node, followed) in asked {
             for slots in followed.chunks(SLOTS_PER_FRAME) {

@@ -41,7 +41,7 @@ impl Ownership {
     /// The answer to a request of this node to read a key of the slot, if this node would give it at once.
     pub fn value(&self, slot: Slot, key: &ValueKey, now: Millis) -> Option<ValueState> {
         let SlotHost { me, outlook, parked, .. } = &self.node;
-        let is_asked = outlook.placement.home(slot) == Some(*me) && !outlook.has_older_nodes;
+        let is_asked = outlook.placement.home(slot) == Some(*me);
         let waits = parked.waits(slot) || self.leases.was_held_up(now);
         let serves = is_asked && !waits && matches!(self.gate(slot, now), Gate::Serve);
         self.slots.get(slot).filter(|_| serves)?.current_value(key, &self.node, now)

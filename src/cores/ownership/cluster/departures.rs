@@ -33,6 +33,8 @@ pub(crate) struct Departures {
     fewer: Option<(u8, Millis)>,
     /// When to look for dead gateways again.
     sweep: Millis,
+    /// Since when gateways are known to be gone whose operations slots still remember.
+    absent: BTreeMap<Incarnation, Millis>,
     /// Gateways that weren't alive at the last look.
     unseen: BTreeSet<Incarnation>,
 }
@@ -81,6 +83,7 @@ impl Departures {
             |node: &Incarnation, at: Millis| !outlook.lives(*node) && now.since(at) < DEPARTED_MS;
         self.seen.retain(|node, departed| away(node, departed.at));
         self.heard.retain(|node, at| away(node, *at));
+        self.absent.retain(|node, _| !outlook.lives(*node));
     }
 
     /// Whether this node saw another one go and hasn't seen it since. Old departures are forgotten only when
@@ -97,6 +100,14 @@ impl Departures {
     /// Whether this node has seen another one, or has heard that it vanished, as far as that is remembered.
     pub(crate) fn has_met(&self, node: Incarnation) -> bool {
         self.known.contains(&node)
+    }
+
+    /// For how long a gateway that isn't alive has been gone, counted from the first call about it.
+    pub(crate) fn absent_ms(&mut self, gateway: Incarnation, now: Millis) -> u64 {
+        if self.absent.len() > KNOWN_MAX {
+            self.absent.clear();
+        }
+        now.since(*self.absent.entry(gateway).or_insert(now))
     }
 
     /// Returns those of the gateways that are dead, if it is time for a look.

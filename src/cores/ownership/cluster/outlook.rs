@@ -1,6 +1,6 @@
 //! The outlook: the cluster as the cores know it. Membership makes a new one whenever something of it
 //! changes.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::mutant::{Rule, without};
 use crate::ownership::cluster::placement::Placement;
 use crate::ownership::cluster::serving::Serving;
-use crate::ownership::cluster::view::{Member, View};
-use crate::protocol::ids::{Incarnation, Slot};
+use crate::ownership::cluster::view::{Member, NameHash, View};
+use crate::protocol::ids::{Incarnation, NodeName, Slot};
 
 /// An owner asks at least so many nodes whether it still owns a slot: one more than must answer.
 const WITNESSES_MIN: usize = 2;
@@ -34,9 +34,14 @@ pub struct Outlook {
     pub copies: u8,
     /// Whether this node may claim and acknowledge, and with how many copies.
     pub serving: Serving,
-    /// Whether a member speaks only version 3 of the frames, which has no values and no brief answers to claims.
-    /// Requests about values are refused then.
+    /// Whether a member speaks only version 4 of the frames. Values then have neither a history nor a replica set.
     pub has_older_nodes: bool,
+    /// The names of the live nodes.
+    pub names: BTreeMap<Incarnation, NodeName>,
+    /// Nodes whose process is known to have ended a moment ago.
+    pub dead: Vec<Incarnation>,
+    /// With `partition = "majority"`, the stable memberships that this node counts.
+    pub memberships: Option<BTreeSet<Vec<NameHash>>>,
 }
 
 impl Outlook {
@@ -52,9 +57,31 @@ impl Outlook {
         hash.digest()
     }
 
-    /// Whether a node is known to speak a later version of the frames than 3.
-    pub(crate) fn is_newer(&self, node: Incarnation) -> bool {
-        !self.has_older_nodes && self.lives(node)
+    /// Whether the nodes for which `counts` is true are more than half of each stable membership. Without one, the view
+    /// stands for it.
+    pub(crate) fn is_majority(&self, counts: impl Fn(Incarnation) -> bool) -> bool {
+        self.is_enough(counts, |counted, all| 2 * counted > all)
+    }
+
+    /// The same for all members.
+    pub(crate) fn is_everybody(&self, counts: impl Fn(Incarnation) -> bool) -> bool {
+        self.is_enough(counts, |counted, all| counted == all)
+    }
+
+    fn is_enough(
+        &self,
+        counts: impl Fn(Incarnation) -> bool,
+        is_enough: impl Fn(usize, usize) -> bool,
+    ) -> bool {
+        let Some(memberships) = self.memberships.as_ref().filter(|all| !all.is_empty()) else {
+            let counted = self.view.members().iter().filter(|member| counts(member.id.incarnation));
+            return is_enough(counted.count(), self.view.len());
+        };
+        let counted = self.names.iter().filter(|(node, _)| counts(**node));
+        let counted: BTreeSet<NameHash> = counted.map(|(_, name)| NameHash::of(name)).collect();
+        memberships.iter().all(|names| {
+            is_enough(names.iter().filter(|name| counted.contains(name)).count(), names.len())
+        })
     }
 
     /// Whether a node wants to enter the view.

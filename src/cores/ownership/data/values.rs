@@ -1,6 +1,12 @@
-//! The values of a slot. Each key has its last change, by stamp; a value that was deleted or has ended leaves a
-//! tombstone, so that an old copy can't bring back an earlier one. A job is a value that doesn't end: its time says for
-//! how long it is lent.
+//! The values of a slot. Each key has its last change, and the table has a history that says which changes it has. A
+//! deleted or expired value leaves a tombstone for a while, so that a guard notices the change. A job is a value that
+//! doesn't expire: its time says for how long it is lent.
+//!
+//! While the cluster has nodes of version 4, tables have no history. They are merged by stamps alone, and only
+//! tombstones keep deleted values away.
+mod changes;
+mod history;
+mod merging;
 mod replies;
 #[cfg(test)]
 mod tests;
@@ -13,13 +19,15 @@ use crate::mutant::{Rule, without};
 use crate::ownership::data::holding::ALLOCATION;
 use crate::ownership::data::rare::HasNothing;
 use crate::protocol::ids::Epoch;
-use crate::protocol::peer::{ValueCopy, ValuesCopy};
+use crate::protocol::peer::{TableVersion, ValueCopy, ValueHistory, ValuesCopy};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 use crate::protocol::value::{
     KeySpace, LISTED_MAX, QueueName, StoredValue, ValueAnswer, ValueKey, ValueState, ValueVersion,
 };
 use crate::small_map::SmallMap;
+use changes::EarlyChanges;
+pub use history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 pub use replies::{KeptReplies, REPLY_MS};
 pub use time::{STALE_VALUES_MS, TOMBSTONE_MS};
 
@@ -34,7 +42,6 @@ struct LastChange {
     bytes: Bytes,
     /// When the value ends, or has ended. For a job that waits, until when it is lent.
     end: Option<Millis>,
-    committed: bool,
 }
 
 impl LastChange {
@@ -58,16 +65,17 @@ impl LastChange {
         };
         Some(StoredValue { bytes: self.bytes.clone(), ttl_ms })
     }
-
-    fn copy(&self, key: &ValueKey, value: Option<StoredValue>, now: Millis) -> ValueCopy {
-        let gone_ms = self.end.map_or(0, |end| now.since(end));
-        ValueCopy { key: key.clone(), stamp: self.stamp, value, gone_ms, committed: self.committed }
-    }
 }
 
-/// See the module.
+/// The values and jobs of one slot, with the replies that rest on them.
 #[derive(Clone, Debug)]
 pub struct ValueTable {
+    /// The epoch of the last owner that has worked on the table.
+    epoch: Epoch,
+    history: Option<ValueHistory>,
+    /// Changes up to this stamp are known to be committed.
+    committed: Stamp,
+    early: Option<Box<EarlyChanges>>,
     /// Values may stay here for some seconds after their end.
     live: SmallMap<ValueKey, LastChange>,
     /// The tombstones. They stand apart, so that no search for a job or a key passes them.
@@ -75,7 +83,7 @@ pub struct ValueTable {
     replies: KeptReplies,
     bytes: usize,
     /// The sum of the fingerprints of all keys.
-    fingerprint: u64,
+    keys_fingerprint: u64,
     /// Before this time, no value ends and no tombstone can be forgotten.
     due: Millis,
     /// When this node last owned the slot or was to hold it.
@@ -84,11 +92,15 @@ pub struct ValueTable {
 
 impl HasNothing for ValueTable {
     const NOTHING: &'static Self = &Self {
+        epoch: Epoch::NONE,
+        history: None,
+        committed: Stamp { epoch: Epoch::NONE, index: 0 },
+        early: None,
         live: SmallMap::new(),
         gone: SmallMap::new(),
         replies: KeptReplies::new(),
         bytes: 0,
-        fingerprint: 0,
+        keys_fingerprint: 0,
         due: Millis(u64::MAX),
         touched: Millis(0),
     };
@@ -103,7 +115,8 @@ impl Default for ValueTable {
 /// Compares the changes, and whether there is anything else. Each node counts times by itself.
 impl PartialEq for ValueTable {
     fn eq(&self, other: &Self) -> bool {
-        (self.fingerprint, self.is_empty()) == (other.fingerprint, other.is_empty())
+        let summary = |it: &Self| (it.fingerprint(), it.is_empty(), it.has_early_changes());
+        summary(self) == summary(other)
     }
 }
 
@@ -111,14 +124,19 @@ impl PartialEq for ValueTable {
 impl ValueTable {
     /// Whether nothing is held.
     pub fn is_empty(&self) -> bool {
-        self.live.is_empty() && self.gone.is_empty() && self.replies.is_empty()
+        self.history.is_none()
+            && self.live.is_empty()
+            && self.gone.is_empty()
+            && self.replies.is_empty()
     }
 
     /// Roughly the bytes that all of it takes in memory.
     pub fn bytes(&self) -> usize {
+        let early = self.early.as_deref().map_or(0, EarlyChanges::bytes);
+        let history = self.history.as_ref().map_or(0, ValueHistory::bytes);
         match self.is_empty() {
-            true => 0,
-            false => size_of::<Self>() + self.bytes + self.replies.bytes(),
+            true => early,
+            false => size_of::<Self>() + self.bytes + self.replies.bytes() + history + early,
         }
     }
 
@@ -131,12 +149,27 @@ impl ValueTable {
 
     /// Equal changes have the same fingerprint on every node. It is 0 if there are none.
     pub fn fingerprint(&self) -> u64 {
-        self.fingerprint
+        self.history.as_ref().map_or(self.keys_fingerprint, |it| it.fingerprint(self.epoch))
     }
 
-    /// The highest epoch in which an owner is known to have worked on the values.
+    /// The epoch of the last owner that has worked on the table.
     pub fn epoch(&self) -> Epoch {
-        self.replies.epoch()
+        self.epoch
+    }
+
+    /// Changes up to this stamp are known to be committed.
+    pub fn committed(&self) -> Stamp {
+        self.committed
+    }
+
+    /// Whether the table has a history.
+    pub fn has_history(&self) -> bool {
+        self.history.is_some()
+    }
+
+    /// The version for a copy; `None` if the table has no history.
+    pub fn version(&self) -> Option<TableVersion> {
+        Some(TableVersion { history: self.history.clone()?, committed: self.committed })
     }
 
     /// The replies that operations got.
@@ -152,7 +185,7 @@ impl ValueTable {
     /// The same, if its last change is known to be committed.
     pub fn committed_state(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
         let (state, last) = self.look_up(key, now);
-        last.is_none_or(|last| last.committed).then_some(state)
+        last.is_none_or(|last| last.stamp <= self.committed).then_some(state)
     }
 
     fn look_up(&self, key: &ValueKey, now: Millis) -> (ValueState, Option<&LastChange>) {
@@ -165,7 +198,7 @@ impl ValueTable {
 
     /// Whether the last change of a key is known to be committed, if there is one.
     pub fn is_committed(&self, key: &ValueKey) -> bool {
-        self.last(key).is_none_or(|last| last.committed)
+        self.last(key).is_none_or(|last| last.stamp <= self.committed)
     }
 
     /// The first job of a queue that isn't lent.
@@ -192,8 +225,15 @@ impl ValueTable {
 
     /// The last change of each key.
     pub fn copies(&self, now: Millis) -> impl Iterator<Item = ValueCopy> {
-        let live = self.live.iter().map(move |(key, it)| it.copy(key, it.value(key, now), now));
-        live.chain(self.gone.iter().map(move |(key, last)| last.copy(key, None, now)))
+        let copy = move |key: &ValueKey, last: &LastChange, value| ValueCopy {
+            key: key.clone(),
+            stamp: last.stamp,
+            value,
+            gone_ms: last.end.map_or(0, |end| now.since(end)),
+            committed: last.stamp <= self.committed,
+        };
+        let live = self.live.iter().map(move |(key, last)| copy(key, last, last.value(key, now)));
+        live.chain(self.gone.iter().map(move |(key, last)| copy(key, last, None)))
     }
 
     fn last(&self, key: &ValueKey) -> Option<&LastChange> {
@@ -203,20 +243,22 @@ impl ValueTable {
 
 // Changes.
 impl ValueTable {
-    /// Adds what a change or a copy has and this table lacks. The gateways of its operations wait for none below `lowest`.
-    pub fn merge(&mut self, copy: &ValuesCopy, lowest: u64, now: Millis) {
+    /// Takes the later change of each key, and the replies. The gateways of these wait for no operation below `lowest`.
+    fn merge_by_stamps(&mut self, copy: &ValuesCopy, lowest: u64, now: Millis) {
         self.touched = now;
-        self.replies.merge(copy, lowest, now);
+        self.replies.merge(copy, self.epoch, lowest, now);
+        self.epoch = self.epoch.max(copy.epoch);
         copy.values.iter().for_each(|value| self.merge_value(value, now));
     }
 
     fn merge_value(&mut self, copy: &ValueCopy, now: Millis) {
         let ValueCopy { key, stamp, value, gone_ms, committed } = copy;
+        if *committed {
+            self.committed = self.committed.max(*stamp);
+        }
         match self.last(key).map(|last| last.stamp) {
-            Some(known) if known == *stamp && *committed => return self.commit(copy),
             Some(known) if known >= *stamp && !without(Rule::LaterValue) => return,
             Some(_) => self.remove(key),
-            // No node can come back any more with what this tombstone deleted, so it isn't needed.
             None if value.is_none() && *gone_ms >= TOMBSTONE_MS => return,
             None => {}
         }
@@ -224,25 +266,12 @@ impl ValueTable {
             Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
             None => (Bytes::new(), Some(now - *gone_ms)),
         };
-        let last = LastChange { stamp: *stamp, bytes, end, committed: *committed };
-        self.insert(key.clone(), last, value.is_some());
-    }
-
-    /// Notes that a change is committed.
-    pub fn commit(&mut self, ValueCopy { key, stamp, .. }: &ValueCopy) {
-        let last = self.live.get_mut(key).or_else(|| self.gone.get_mut(key));
-        last.into_iter().for_each(|last| last.committed |= last.stamp == *stamp);
-    }
-
-    /// Notes that all changes are committed.
-    pub fn commit_all(&mut self) {
-        let all = self.live.values_mut().chain(self.gone.values_mut());
-        all.for_each(|last| last.committed = true);
+        self.insert(key.clone(), LastChange { stamp: *stamp, bytes, end }, value.is_some());
     }
 
     fn insert(&mut self, key: ValueKey, last: LastChange, is_live: bool) {
         self.bytes += last.weight(&key);
-        self.fingerprint = self.fingerprint.wrapping_add(last.fingerprint(&key));
+        self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
         self.due = self.due.min(time::due(&key, &last, is_live));
         let map = if is_live { &mut self.live } else { &mut self.gone };
         map.insert(key, last);
@@ -251,7 +280,7 @@ impl ValueTable {
     fn remove(&mut self, key: &ValueKey) {
         if let Some(last) = self.live.remove(key).or_else(|| self.gone.remove(key)) {
             self.bytes -= last.weight(key);
-            self.fingerprint = self.fingerprint.wrapping_sub(last.fingerprint(key));
+            self.keys_fingerprint = self.keys_fingerprint.wrapping_sub(last.fingerprint(key));
         }
     }
 }

@@ -21,6 +21,12 @@ pub(crate) struct Agenda {
     pub(crate) untold: BTreeSet<Slot>,
     /// Slots with followers that have no whole copy.
     pub(crate) unfollowed: BTreeSet<Slot>,
+    /// Whether requests wait for some of these copies, so that followers are asked at once.
+    pub(crate) is_urgent: bool,
+    /// Slots whose replica sets must be reviewed after this event.
+    pub(crate) unreviewed: BTreeSet<Slot>,
+    /// Slots whose values wait for replicas. They are reviewed at each tick.
+    pub(crate) unready: BTreeSet<Slot>,
     /// Slots of which other nodes must confirm that this node still owns them.
     pub(crate) unconfirmed: BTreeSet<Slot>,
     /// Slots for which others were asked to do so, and may have to be asked again.

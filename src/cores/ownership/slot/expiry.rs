@@ -1,9 +1,15 @@
 //! Drops what has expired of a slot: publications, idle streams, values, tombstones, and an empty holding. Only the
 //! owner decides which streams and tombstones are forgotten, and it tells its followers.
 use super::host::SlotContext;
+use super::owned::OwnedSlot;
 use super::state::{Role, SlotState};
 use super::values::OwnedValues;
+use crate::ownership::data::holding::KEY_MS;
+use crate::ownership::data::values::REPLY_MS;
 use crate::protocol::peer::Change;
+
+/// No operation of a gateway is on its way, or has a reply, once the gateway has been gone for so long.
+const GATEWAY_GONE_MS: u64 = REPLY_MS / 2 * 3;
 
 impl SlotState {
     /// Drops what has expired.
@@ -80,10 +86,33 @@ impl SlotState {
         }
         if let Some(mut owned) = self.owned() {
             OwnedValues(&mut owned).forget(&idle_values, cx);
+            owned.forget_gone_gateways(cx);
             owned.attendant().attend_all(cx);
             owned.attendant().end_sessions(cx);
         } else if empty {
             self.drop_holding(cx.node);
+        }
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Forgets the operations of gateways that are gone, once their publications and idempotency keys have expired. Each
+    /// restart of a node leaves such a gateway behind in every slot.
+    fn forget_gone_gateways(&mut self, cx: &mut SlotContext<'_>) {
+        let may_log = self.notes.may_log(cx.node) && !cx.node.outlook.has_older_nodes;
+        let Some(holding) = self.holding().filter(|_| may_log) else { return };
+        let remembered = holding.applied().all_last().map(|last| last.gateway);
+        let mut gateways: Vec<_> = remembered.filter(|it| !cx.node.outlook.lives(*it)).collect();
+        if gateways.is_empty() {
+            return;
+        }
+        let ttls = holding.streams().map(|(_, stream)| stream.options().history_ttl_ms);
+        let longest_ms =
+            ttls.chain((!holding.keys().is_empty()).then_some(KEY_MS)).max().unwrap_or(0);
+        gateways
+            .retain(|it| cx.node.departures.absent_ms(*it, cx.now) >= GATEWAY_GONE_MS + longest_ms);
+        if !gateways.is_empty() {
+            self.make(Change::ForgetGateways { gateways }, None, cx);
         }
     }
 }

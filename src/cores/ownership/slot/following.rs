@@ -79,7 +79,7 @@ impl Following {
             }
             Change::User { user, stamped, .. } => ChangePlace::User(user.clone(), stamped.clone()),
             Change::Values { change, .. } => {
-                ChangePlace::Values(WaitingValues::new(change.clone()))
+                ChangePlace::Values(WaitingValues::new(change.clone(), self.index))
             }
             _ => return,
         };

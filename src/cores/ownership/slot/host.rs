@@ -1,6 +1,6 @@
 //! The node, as its slots see it. A slot gets this while it handles an event. Beside its own state, it may read and
 //! change nothing else.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::ownership::cluster::departures::Departures;
@@ -14,9 +14,10 @@ use crate::ownership::slot::journal::Journal;
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::owed::Owed;
 use crate::ownership::slot::parked::{OwnerRequest, Parked};
+use crate::ownership::slot::registry::Registry;
 use crate::protocol::backend::Wanted;
 use crate::protocol::channel::Channel;
-use crate::protocol::ids::{Incarnation, Slot};
+use crate::protocol::ids::{Incarnation, NodeName, Slot};
 use crate::protocol::time::Millis;
 
 /// For this long after it was held up, this process may still read frames that were sent to it during that
@@ -49,6 +50,9 @@ pub(crate) struct SlotHost {
     pub(crate) counts: Counts,
     pub(crate) owed: Owed,
     pub(crate) doubtful: DoubtfulChanges,
+    pub(crate) registry: Registry,
+    /// Slots that have gone on without their latest values, with the replicas that are still missing.
+    pub(crate) abandoned: BTreeMap<Slot, Vec<NodeName>>,
     pub(crate) agenda: Agenda,
     /// When this process was found to have been held up last.
     pub(crate) held_up: Option<Millis>,
@@ -70,6 +74,8 @@ impl SlotHost {
             counts: Counts::default(),
             owed: Owed::new(me),
             doubtful: DoubtfulChanges::default(),
+            registry: Registry::default(),
+            abandoned: BTreeMap::new(),
             agenda: Agenda::default(),
             held_up: None,
         }

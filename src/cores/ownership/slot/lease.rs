@@ -19,7 +19,7 @@ const ASK_AGAIN_MS: u64 = 100;
 pub(crate) struct Lease {
     /// When the last confirmation was asked for.
     confirmed: Option<Millis>,
-    /// When the question was asked that waits for an answer.
+    /// When other nodes were asked last, if that was a moment ago.
     asked: Option<Millis>,
     /// When this process was found to have been held up, if no node has confirmed the ownership since. One
     /// confirmation is enough, however often the process is held up meanwhile.
@@ -38,7 +38,6 @@ impl Lease {
         if now.since(at) < LEASE_MS {
             self.confirmed = Some(at);
         }
-        self.asked = None;
     }
 
     /// Whether other nodes were asked so short a time ago that their answer may still come.
@@ -46,7 +45,7 @@ impl Lease {
         self.asked.is_some_and(|at| now.since(at) < ASK_AGAIN_MS)
     }
 
-    /// Gives up waiting for an answer. Returns whether one was missing.
+    /// Stops waiting for answers, so that the next question goes at once. Returns whether there was a question.
     pub(crate) fn give_up(&mut self) -> bool {
         self.asked.take().is_some()
     }
@@ -69,12 +68,27 @@ impl Owned {
     /// one, and the parked requests wait for the answer.
     pub(crate) fn is_current(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
         let is_current = self.is_known_current(cx.node, cx.now);
-        if !is_current && self.is_settled() && !self.lease.was_asked_lately(cx.now) {
+        if !is_current {
+            self.ask_for_lease(slot, cx);
+        }
+        is_current
+    }
+
+    /// Asks other nodes for a confirmation, unless they were asked a moment ago.
+    pub(crate) fn ask_for_lease(&mut self, slot: Slot, cx: &mut SlotContext<'_>) {
+        if self.is_settled() && !self.lease.was_asked_lately(cx.now) {
             self.lease.asked = Some(cx.now);
             cx.node.agenda.confirming.insert(slot);
             cx.node.agenda.unconfirmed.insert(slot);
         }
-        is_current
+    }
+
+    /// Whether values may be shown as current. That takes a lease from nodes of which the next owner must hear one.
+    pub(super) fn has_lease_for_values(&self, node: &SlotHost, now: Millis) -> bool {
+        let has_followers = self.values.set.as_deref().is_some_and(|set| set.replicas.len() > 1);
+        let confirmed = self.values.confirmed.is_some_and(|at| now.since(at) < LEASE_MS);
+        self.is_known_current(node, now)
+            && (confirmed || !has_followers || without(Rule::LeaseFromReplicas))
     }
 
     /// The same without asking. All that was taken over with the slot must be committed, and enough nodes must have
@@ -87,7 +101,7 @@ impl Owned {
 
     /// An earlier owner may have acknowledged what was taken over with the slot. It must be committed here before
     /// anything of the slot is shown.
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         self.log.as_deref().is_none_or(Log::is_settled) || without(Rule::SettleFirst)
     }
 }

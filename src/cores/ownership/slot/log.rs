@@ -114,6 +114,11 @@ impl Log {
         self.stored = self.stored.max(Some(index));
     }
 
+    /// Up to this index, this node counts itself among the holders.
+    pub(crate) fn stored(&self) -> u64 {
+        self.stored.unwrap_or(0).min(self.last())
+    }
+
     /// Notes that everything in the log was taken over with the slot.
     pub(crate) fn take_over(&mut self) {
         self.base = self.last();
@@ -218,7 +223,11 @@ pub(crate) fn size_of(change: &Change) -> usize {
         Change::ForgetValues { keys } => {
             keys.iter().map(|it| it.key.name().len() + ENTRY_BYTES).sum()
         }
-        Change::Begin { .. } | Change::Forget { .. } | Change::ForgetUser { .. } => ENTRY_BYTES,
+        Change::ForgetGateways { gateways } => gateways.len() * ENTRY_BYTES,
+        Change::Begin { .. }
+        | Change::Forget { .. }
+        | Change::ForgetUser { .. }
+        | Change::TakeOverValues { .. } => ENTRY_BYTES,
     }
 }
 

@@ -32,6 +32,12 @@ impl SlotState {
         let users = copy.users.iter().map(|user| &user.user);
         let channels: Vec<Channel> = streams.chain(users).cloned().collect();
         let owner = self.promised().owner == from;
+        // The disk knows less of what is committed, and may lack early changes. So it could merge two tables differently.
+        let has_table = copy.rare.as_ref().is_some_and(|rare| rare.table_part.is_some());
+        let table = self.holding().map(|holding| &holding.values).filter(|_| has_table);
+        if table.is_some_and(|table| !table.is_empty() || table.has_early_changes()) {
+            node.journal.mark(self.id);
+        }
         node.journal.copy(&copy, owner);
         let holding = self.hold(&mut node.held);
         let (before, bytes) = (holding.digest(), holding.bytes());

@@ -8,7 +8,7 @@ use super::host::SlotHost;
 use super::lease::Lease;
 use super::log::{Log, WaitingChange};
 use super::state::hold;
-use super::values::FreeWorkers;
+use super::values::{FreeWorkers, ValueNotes};
 use crate::mutant::{Rule, without};
 use crate::ownership::cluster::departures::Missing;
 use crate::ownership::data::holding::Holding;
@@ -37,6 +37,7 @@ pub(crate) struct Owned {
     pub(crate) away: BTreeMap<Channel, Away>,
     /// The workers that wait for jobs. `None` while there are none.
     pub(crate) workers: Option<Box<FreeWorkers>>,
+    pub(crate) values: ValueNotes,
 }
 
 impl Owned {
@@ -52,6 +53,7 @@ impl Owned {
             audience: None,
             away: BTreeMap::new(),
             workers: None,
+            values: ValueNotes::default(),
         }
     }
 

@@ -19,8 +19,20 @@ impl OwnedSlot<'_> {
     pub(crate) fn try_commit(&mut self, cx: &mut SlotContext<'_>) {
         let required = cx.node.outlook.required();
         let required = if without(Rule::AllCopies) { required.min(1) } else { required };
-        let Some(log) = self.notes.log.as_deref_mut().filter(|_| required > 0) else { return };
-        let committable = log.committable(required);
+        let Some(log) = self.notes.log.as_deref().filter(|_| required > 0) else { return };
+        let mut committable = log.committable(required);
+        if committable > log.committed()
+            && self.notes.values.taken_over > 0
+            && !without(Rule::OnlyReplicasCommit)
+        {
+            // Any nodes can commit other changes, but only the replicas can commit values.
+            let replicated = self.notes.replicated(cx.node).unwrap_or(0);
+            if let Some(first) = log.first_of_values(replicated).filter(|it| *it <= committable) {
+                committable = first - 1;
+                cx.node.agenda.unready.insert(self.id);
+            }
+        }
+        let Some(log) = self.notes.log.as_deref_mut() else { return };
         if committable > log.committed() {
             cx.node.counts.committed += committable - log.committed();
             let copies = log.holders(committable);

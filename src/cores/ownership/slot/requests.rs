@@ -12,11 +12,12 @@ use super::host::SlotContext;
 use super::out::Out;
 use super::owned::{Owned, OwnedSlot};
 use super::parked::OwnerRequest;
+use super::values::OwnedValues;
 use crate::mutant::{Rule, without};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Position, Slot};
 use crate::protocol::message::{Message, Publication};
-use crate::protocol::peer::{Lane, PeerFrame, Query};
+use crate::protocol::peer::{Body, Lane, Operation, PeerFrame, Query};
 use crate::protocol::value::ValueQuery;
 pub(super) use operations::PublicationOrigin;
 
@@ -67,6 +68,12 @@ impl OwnedSlot<'_> {
                 PeerFrame::Ask { query, .. } if query.is_once() => false,
                 // Nor does this: the worker takes its job by an operation.
                 PeerFrame::Ask { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
+                PeerFrame::Ask { query: Query::Values(_), .. } => {
+                    !OwnedValues(self).takes_reads(cx)
+                }
+                PeerFrame::Operation(Operation { body: Body::Values(_), .. }) => {
+                    !self.notes.takes_operations(self.id, cx) || !OwnedValues(self).takes_writes(cx)
+                }
                 PeerFrame::Ask { .. } => !self.notes.is_current(self.id, cx),
                 PeerFrame::Operation(_) => !self.notes.takes_operations(self.id, cx),
                 _ => false,

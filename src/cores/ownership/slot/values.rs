@@ -2,6 +2,7 @@
 //! that is committed. A request that changes nothing is logged, too: its reply may rest on changes that aren't committed.
 mod inheritance;
 mod reads;
+mod replicas;
 mod running;
 mod workers;
 
@@ -9,7 +10,7 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use super::host::SlotContext;
+use super::host::{SlotContext, SlotHost};
 use super::log::ChangePlace;
 use super::owned::OwnedSlot;
 use crate::mutant::{Rule, without};
@@ -18,10 +19,10 @@ use crate::ownership::data::values::{REPLY_MS, ValueTable};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::OperationId;
 use crate::protocol::peer::{Change, ForgottenKey, Outcome, ReplyCopy, ValueCopy, ValuesCopy};
-use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
-use crate::protocol::value::{TRANSACTION_BYTES_MAX, ValueOperation, ValueRequest};
+use crate::protocol::value::{TRANSACTION_BYTES_MAX, ValueRequest};
 pub(crate) use reads::{HeldAnswer, WaitingValues};
+pub(crate) use replicas::{ValueNotes, ValueSource};
 use running::ValueRun;
 pub(crate) use workers::FreeWorkers;
 
@@ -39,16 +40,34 @@ pub(super) struct JudgedOperation {
 }
 
 /// An owned slot, as far as values are concerned.
-pub(super) struct OwnedValues<'a, 'slot>(pub(super) &'a mut OwnedSlot<'slot>);
+pub(crate) struct OwnedValues<'a, 'slot>(pub(crate) &'a mut OwnedSlot<'slot>);
 
 impl OwnedValues<'_, '_> {
     fn table(&self) -> &ValueTable {
         self.0.holding().map_or(ValueTable::NOTHING, |holding| &holding.values)
     }
 
-    /// Whether missing nodes may hold later values. The owner then vouches for nothing, not even for a reply that it has.
-    fn may_lack_some(&self, now: Millis) -> bool {
-        self.0.notes.may_lack_data(now) && !without(Rule::NoValuesWhileLacking)
+    /// Whether a request can be answered now. If not, it waits until the slot has its replicas.
+    fn takes_requests(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        let takes = self.0.notes.may_lack_values(cx.now) || self.0.notes.has_replicas(cx.node);
+        if !takes && !cx.node.outlook.has_older_nodes {
+            cx.node.registry.activate();
+            cx.node.agenda.unreviewed.insert(self.0.id);
+        }
+        takes
+    }
+
+    /// The same for an operation. The first one of a slot begins the history of its values.
+    pub(super) fn takes_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        if !self.0.notes.may_lack_values(cx.now) && !cx.node.outlook.has_older_nodes {
+            self.take_over(cx);
+        }
+        self.takes_requests(cx)
+    }
+
+    /// The error for a request while missing nodes may hold later values.
+    fn refusal(node: &SlotHost) -> ErrorCode {
+        if node.outlook.has_older_nodes { ErrorCode::Internal } else { ErrorCode::NoReplica }
     }
 
     /// Whether an operation may have run, and it isn't known whether it counts.
@@ -61,36 +80,29 @@ impl OwnedValues<'_, '_> {
     pub(super) fn apply(
         &mut self,
         JudgedOperation { id, lowest, .. }: JudgedOperation,
-        ValueOperation { request, moved }: ValueOperation,
+        request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        if self.may_lack_some(cx.now) {
-            return Some(Outcome::Failed(ErrorCode::Internal));
-        }
         let first = self.table().replies().of(id).filter(|_| !without(Rule::FirstReply)).cloned();
-        if first.is_some() {
+        if self.0.notes.may_lack_values(cx.now) {
+            let code = if first.is_some() { ErrorCode::Internal } else { Self::refusal(cx.node) };
+            return Some(Outcome::Failed(code));
+        }
+        if let Some(first) = first {
             cx.node.counts.repeated += 1;
-            if self.0.log_mut().is_some_and(|log| log.waiting_with(id).is_some()) {
-                return None;
-            }
-            if !self.0.notes.takes_changes() {
-                return Some(Outcome::NotOwner(None));
-            }
-        } else if let Some(code) = self.refuses(&request, cx) {
+            let waits = self.0.log_mut().is_some_and(|log| log.waiting_with(id).is_some());
+            return (!waits).then_some(Outcome::Values(first));
+        }
+        if let Some(code) = self.refuses(request, cx) {
             return Some(Outcome::Failed(code));
         }
         let (epoch, index) = self.0.notes.peek_index(self.0.epoch);
         let mut run = ValueRun::new(self.table(), Stamp { epoch, index }, cx.now);
-        let is_repeat = first.is_some();
-        let reply = first.unwrap_or_else(|| run.run(&request));
-        if (is_repeat || moved) && !without(Rule::ReplyRestamps) {
-            run.vouch_for(&request, &reply);
-        }
+        let reply = run.run(request);
         let values = run.into_written();
         let written: usize = values.iter().map(ValueCopy::bytes).sum();
         if written.max(reply.bytes()) > TRANSACTION_BYTES_MAX {
-            let code = if is_repeat { ErrorCode::Internal } else { ErrorCode::LimitExceeded };
-            return Some(Outcome::Failed(code));
+            return Some(Outcome::Failed(ErrorCode::LimitExceeded));
         }
         let freed: SmallVec<[_; 1]> = values.iter().filter_map(workers::freed_queue).collect();
         let replies = smallvec![ReplyCopy { operation: id, reply: Some(reply), ttl_ms: REPLY_MS }];
@@ -103,9 +115,7 @@ impl OwnedValues<'_, '_> {
     /// The error with which a new request is refused, if it is.
     fn refuses(&self, request: &ValueRequest, cx: &mut SlotContext<'_>) -> Option<ErrorCode> {
         let notes = &self.0.notes;
-        if cx.node.outlook.has_older_nodes {
-            Some(ErrorCode::NotAvailable)
-        } else if request.adds() {
+        if request.adds() {
             notes.refuses_more(self.0.id, true, cx.node)
         } else {
             (!notes.takes_changes()).then_some(ErrorCode::TooManyRequests)
@@ -113,16 +123,17 @@ impl OwnedValues<'_, '_> {
     }
 
     fn log(&mut self, change: ValuesCopy, lowest: u64, cx: &mut SlotContext<'_>) {
-        let change = Arc::new(change);
-        let place = ChangePlace::Values(WaitingValues::new(change.clone()));
-        self.0.make(Change::Values { change, lowest }, Some(place), cx);
+        let (change, (_, index)) = (Arc::new(change), self.0.notes.peek_index(self.0.epoch));
+        let link = self.table().next_link(index).filter(|_| !cx.node.outlook.has_older_nodes);
+        let place = ChangePlace::Values(WaitingValues::new(change.clone(), index));
+        self.0.make(Change::Values { change, lowest, link }, Some(place), cx);
     }
 
-    /// Logs what this owner has taken over from earlier ones.
+    /// Logs what this owner has taken over from earlier ones, as followers of version 4 need it.
     pub(super) fn log_taken_over(&mut self, cx: &mut SlotContext<'_>) {
         let (epoch, _) = self.0.notes.peek_index(self.0.epoch);
-        let changes =
-            inheritance::inherited(self.table(), epoch, !self.may_lack_some(cx.now), cx.now);
+        let vouches = !self.0.notes.may_lack_data(cx.now);
+        let changes = inheritance::inherited(self.table(), epoch, vouches, cx.now);
         changes.into_iter().for_each(|change| self.log(change, 0, cx));
     }
 

@@ -131,7 +131,8 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
     let tail_5 = SlotTail { changes: vec![key.into()], ..tail.clone() };
     let tail_6 = SlotTail { changes: values::changes(), ..tail.clone() };
     let ack = TailAck { slot, term: 7, from: 1, index: 9, behind: false, shown_after: 8 };
-    let followed = FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true };
+    let followed =
+        FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true, urgent: false };
     vec![
         PeerFrame::Owned { slots: vec![range], yours: true },
         PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live: None },
@@ -146,6 +147,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
             vanished: vec![Vanished { node: NODE, ago_ms: 900 }],
             last: true,
             brief: None,
+            replica_sets: vec![],
         }),
         PeerFrame::Pull { claim: 4, pull: 6, slots: vec![SlotTops { slot, streams: vec![top] }] },
         PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![slot_copy()], last: true },
@@ -212,6 +214,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
             vanished: vec![],
             last: true,
             brief: Some(BriefAnswer { sees_same: true, is_unconcerned: false }),
+            replica_sets: vec![],
         }),
     ]
 }

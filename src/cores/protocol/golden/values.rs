@@ -80,7 +80,10 @@ fn values() -> ValuesCopy {
 
 pub(super) fn changes() -> Vec<Arc<Change>> {
     let forget = Change::ForgetValues { keys: vec![ForgottenKey { key: key(), stamp: STAMP }] };
-    vec![Change::Values { change: values().into(), lowest: 69_999 }.into(), forget.into()]
+    vec![
+        Change::Values { change: values().into(), lowest: 69_999, link: None }.into(),
+        forget.into(),
+    ]
 }
 
 pub(super) fn copy() -> SlotCopy {

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use super::copy::{EntryCopy, Removal};
 use super::event::PastEvents;
-use super::value::{ForgottenKey, ValuesCopy};
+use super::value::{ChangeLink, ForgottenKey, ValuesCopy};
 use crate::protocol::channel::{Channel, ChannelOptions};
-use crate::protocol::ids::{Position, Slot, StreamEpoch};
+use crate::protocol::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
 use crate::protocol::message::OperationId;
 use crate::protocol::user::{Stamp, Stamped};
 
@@ -61,6 +61,9 @@ pub struct FollowedSlot {
     pub digest: u64,
     /// Whether all of it is committed.
     pub committed: bool,
+    /// Whether requests wait for the copy, so that it goes before others (version 5).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub urgent: bool,
 }
 
 /// One change of a slot's data. The owner gives each an index.
@@ -153,10 +156,27 @@ pub enum Change {
         change: Arc<ValuesCopy>,
         /// The gateways of these operations wait for none below this number.
         lowest: u64,
+        /// Its place in the history of the values (version 5).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        link: Option<ChangeLink>,
     },
-    /// The owner forgets tombstones of values.
+    /// The owner forgets tombstones of values that have no history.
     ForgetValues {
         /// The keys.
         keys: Vec<ForgottenKey>,
+    },
+
+    // Version 5.
+    /// The owner goes on from the values that it has. Uncommitted changes that it lacks no longer count.
+    TakeOverValues {
+        /// The owner's epoch.
+        epoch: Epoch,
+        /// The fingerprint of its values; 0 if it has none.
+        base: u64,
+    },
+    /// The owner forgets which operations of these gateways were applied, because they are gone.
+    ForgetGateways {
+        /// The gateways.
+        gateways: Vec<Incarnation>,
     },
 }

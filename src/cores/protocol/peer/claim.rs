@@ -1,7 +1,7 @@
 //! The answer to a claimant that asks for a promise.
 use serde::{Deserialize, Serialize};
 
-use super::{SlotDigest, SlotEpoch, SlotInterest};
+use super::{KnownReplicaSet, SlotDigest, SlotEpoch, SlotInterest};
 use crate::protocol::ids::Incarnation;
 
 /// One part of the answer.
@@ -28,6 +28,9 @@ pub struct ClaimAnswer {
     /// In the last part, if the `Prepare` has allowed it (version 4).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brief: Option<BriefAnswer>,
+    /// Only beside `brief`: the replica sets that the sender knows for the slots (version 5).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replica_sets: Vec<KnownReplicaSet>,
 }
 
 /// Says what an answer leaves out, and what the claimant may leave out. In a large cluster, most answers say both.

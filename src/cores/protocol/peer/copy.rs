@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::event::EventsCopy;
-use super::value::ValuesCopy;
+use super::value::{TablePart, ValuesCopy};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Position, Slot, StreamEpoch};
 use crate::protocol::message::{OperationId, Publication};
@@ -51,6 +51,9 @@ pub struct RareCopy {
     /// Values and jobs (version 4).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub values: Option<ValuesCopy>,
+    /// Only beside `values`, if these have a history (version 5).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_part: Option<TablePart>,
 }
 
 impl RareCopy {

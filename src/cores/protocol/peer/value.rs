@@ -51,8 +51,7 @@ impl ReplyCopy {
 /// A change of values, or a part of a copy of them.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ValuesCopy {
-    /// The highest epoch in which the sender knows an owner to have worked on the slot's values. The replies are those
-    /// of this owner.
+    /// The epoch of the last owner that has worked on these values.
     pub epoch: Epoch,
     /// Keys.
     pub values: SmallVec<[ValueCopy; 1]>,
@@ -73,11 +72,67 @@ impl ValuesCopy {
     }
 }
 
-/// A key whose value has been gone for so long that no node can come back with an earlier one.
+/// An old tombstone in a table without a history.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ForgottenKey {
     /// The key.
     pub key: ValueKey,
     /// Its last change.
     pub stamp: Stamp,
+}
+
+/// Says which changes a table of values has.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ValueHistory {
+    /// Where the table began, in the order of the ids. It has several origins after it was merged with another one.
+    pub origins: Vec<HistoryOrigin>,
+    /// The latest epochs in which it was changed, in order.
+    pub epochs: Vec<EpochChanges>,
+}
+
+/// The beginning of a table of values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HistoryOrigin {
+    /// Tables that began together have the same.
+    pub id: u64,
+    /// The table has all changes that tables of this origin got before this term.
+    pub horizon: u64,
+}
+
+/// The changes of one epoch that a table has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EpochChanges {
+    /// The term of the epoch.
+    pub term: u64,
+    /// A hash of its owner.
+    pub owner: u64,
+    /// The table has all changes up to this index.
+    pub last: u64,
+}
+
+/// The place of a change among the changes of values in its epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ChangeLink {
+    /// The index of the one before; 0 = none.
+    pub follows: u64,
+    /// Its own index.
+    pub index: u64,
+}
+
+/// The version of a table of values.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TableVersion {
+    /// The changes that it has.
+    pub history: ValueHistory,
+    /// Those up to this stamp are known to be committed.
+    pub committed: Stamp,
+}
+
+/// Marks the values in a copy as a part of a table with a history. Such a table is merged as a whole.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TablePart {
+    /// More parts follow.
+    More,
+    /// This is the last part.
+    Last(TableVersion),
 }

@@ -50,17 +50,6 @@ fn an_answer_names_the_live_nodes_unless_the_claimant_sees_the_same() {
 }
 
 #[test]
-fn while_a_node_is_older_no_claimant_offers_brief_answers() {
-    let mut mesh = Mesh::new();
-    let [dead, heir, third] = mesh.roles();
-    mesh.cores.remove(&dead);
-    mesh.has_older_nodes = true;
-    mesh.lost = |frame| matches!(frame, PeerFrame::Prepare { live: Some(_), .. });
-    mesh.see(&[heir, third]);
-    assert!(mesh.cores[&heir].ownership().owns(alice().slot(SLOTS)));
-}
-
-#[test]
 fn a_witness_tells_a_former_owner_unless_the_claimant_asks_that_one_itself() {
     for sees_same in [false, true] {
         let mut mesh = Mesh::new();

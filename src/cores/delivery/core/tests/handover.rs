@@ -14,7 +14,7 @@ fn outlook(members: &[Incarnation], outsiders: &[Incarnation], serving: Serving)
         live: members.iter().chain(outsiders).copied().collect(),
         copies: SETTINGS.copies,
         serving,
-        has_older_nodes: false,
+        ..Outlook::default()
     }))
 }
 

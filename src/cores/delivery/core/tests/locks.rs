@@ -7,7 +7,7 @@ use crate::protocol::value::{
 };
 
 /// A key in alice's slot, so that [`Mesh::roles`] applies to it.
-fn key() -> ValueKey {
+pub(super) fn key() -> ValueKey {
     let mut keys = (0_u32..).flat_map(|n| ValueKey::new(KeySpace::Database(0), &n.to_le_bytes()));
     keys.find(|key| key.slot(SLOTS) == alice().slot(SLOTS)).expect("sixteen slots")
 }
@@ -17,21 +17,21 @@ fn operation(step: ValueStep) -> Ask {
     Ask::Operation(Body::Values(ValueOperation { request, moved: false }))
 }
 
-fn lock(holder: &'static str) -> Ask {
+pub(super) fn lock(holder: &'static str) -> Ask {
     let set = ValueStep::new(key(), ValueEdit::Set(holder.into(), Lifespan::Endless));
     operation(set.only_if(Condition::Absent))
 }
 
-fn unlock() -> Ask {
+pub(super) fn unlock() -> Ask {
     operation(ValueStep::new(key(), ValueEdit::Delete))
 }
 
-fn read() -> Ask {
+pub(super) fn read() -> Ask {
     Ask::Read(Query::Values(ValueQuery::Read(key())))
 }
 
 /// Whether a reply grants the lock, or its error.
-fn is_granted(reply: Reply) -> Result<bool, ErrorCode> {
+pub(super) fn is_granted(reply: Reply) -> Result<bool, ErrorCode> {
     match reply {
         Reply::Values(ValueReply::Ran(outcomes)) => Ok(outcomes[0].is_done()),
         Reply::Failed(code) => Err(code),
@@ -40,11 +40,16 @@ fn is_granted(reply: Reply) -> Result<bool, ErrorCode> {
 }
 
 /// The holder of the lock, by the reply to a read.
-fn holder(reply: Reply) -> Option<Bytes> {
+pub(super) fn holder(reply: Reply) -> Option<Bytes> {
     match reply {
         Reply::Value(ValueAnswer::State(state)) => state.value.map(|value| value.bytes),
         other => panic!("no value: {other:?}"),
     }
+}
+
+/// Makes the first change of the slot. Later ones no longer wait for a follower before they run.
+fn begin_history(mesh: &mut Mesh, node: Incarnation) {
+    assert_eq!(is_granted(mesh.ask(node, unlock())), Ok(false));
 }
 
 fn is_replication(frame: &PeerFrame) -> bool {
@@ -76,12 +81,14 @@ fn without_owner(mesh: &mut Mesh, meanwhile: impl FnOnce(&mut Mesh)) {
 fn a_read_does_not_show_a_lock_that_is_lost_with_its_owner() {
     let mut mesh = Mesh::new();
     let [owner, _, gateway] = mesh.roles();
+    begin_history(&mut mesh, owner);
     mesh.lost = is_replication;
     mesh.begin(owner, alice(), lock("a"));
     let reading = mesh.begin(gateway, alice(), read());
     mesh.run(100);
     mesh.lost = |_| false;
     mesh.kill(owner);
+    mesh.run(500);
     assert_eq!(holder(mesh.replies.remove(&reading).expect("a reply")), None);
 }
 
@@ -89,6 +96,7 @@ fn a_read_does_not_show_a_lock_that_is_lost_with_its_owner() {
 fn an_owner_that_comes_back_does_not_grant_a_lock_that_its_successor_gave_away() {
     let mut mesh = Mesh::new();
     let ([.., gateway], paused) = (mesh.roles(), add_gateway(&mut mesh));
+    begin_history(&mut mesh, gateway);
     mesh.lost = is_replication;
     let first = mesh.begin(paused, alice(), lock("a"));
     let core = mesh.cores.remove(&paused).expect("a gateway");
@@ -114,4 +122,30 @@ fn a_refused_lock_is_not_taken_when_an_earlier_owner_comes_back() {
         assert_eq!(mesh.replies.remove(&second).map(is_granted), Some(Ok(false)));
     });
     assert_eq!(holder(mesh.ask(gateway, read())), Some("a".into()));
+}
+
+#[test]
+fn a_cluster_with_older_nodes_keeps_a_lock_and_sends_nothing_that_they_cannot_read() {
+    let mut mesh = Mesh::new();
+    let all @ [owner, heir, third] = mesh.roles();
+    assert_eq!(is_granted(mesh.ask(third, lock("a"))), Ok(true));
+    mesh.has_older_nodes = true;
+    mesh.see(&all);
+    mesh.lost = |frame| {
+        let mut older = frame.clone();
+        older.downgrade();
+        assert!(older == *frame && !matches!(frame, PeerFrame::Register { .. }), "{frame:?}");
+        false
+    };
+    assert_eq!(is_granted(mesh.ask(third, unlock())), Ok(true));
+    assert_eq!(is_granted(mesh.ask(third, lock("b"))), Ok(true));
+    mesh.kill(owner);
+    assert_eq!(is_granted(mesh.ask(third, lock("c"))), Ok(false));
+    mesh.has_older_nodes = false;
+    mesh.lost = |_| false;
+    mesh.see(&[heir, third]);
+    assert_eq!(holder(mesh.ask(third, read())), Some("b".into()));
+    let table =
+        |node| &mesh.cores[&node].ownership().holding(key().slot(SLOTS)).expect("a lock").values;
+    assert!(table(heir).has_history() && table(heir) == table(third));
 }

@@ -287,7 +287,8 @@ fn what_its_owner_has_logged_under_an_old_name_a_follower_keeps_until_it_has_its
     let changes = vec![Arc::new(change)];
     let tail = SlotTail { slot, term, from: 0, after: 0, changes, committed: 0, enough: false };
     assert_eq!(tell(PeerFrame::Replicate { tails: vec![tail] }), (None, Some(1)));
-    let followed = FollowedSlot { slot, term, number: 1, digest: 1, committed: false };
+    let followed =
+        FollowedSlot { slot, term, number: 1, digest: 1, committed: false, urgent: false };
     let (Some(pull), Some(1)) = tell(PeerFrame::Follow { slots: vec![followed] }) else {
         panic!("no copy is asked for")
     };

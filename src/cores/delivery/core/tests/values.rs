@@ -1,8 +1,7 @@
 //! Values: reads without a request, and requests that are handled together.
 use super::*;
-use crate::protocol::peer::Operation;
 use crate::protocol::value::{
-    Condition, KeySpace, Lifespan, ValueEdit, ValueOperation, ValueQuery, ValueRequest, ValueStep,
+    KeySpace, Lifespan, ValueEdit, ValueOperation, ValueQuery, ValueRequest, ValueStep,
 };
 
 /// Different keys that the owner of alice's slot owns.
@@ -39,6 +38,8 @@ fn a_value_is_read_at_once_only_by_a_confirmed_owner_and_only_when_it_is_committ
 fn changes_that_are_handled_together_reach_each_follower_in_one_frame() {
     let mut mesh = Mesh::new();
     let ([owner, ..], keys) = (mesh.roles(), keys(&mesh).take(50).collect::<Vec<_>>());
+    // The first change of a slot waits for its replicas.
+    keys.iter().for_each(|key| drop(mesh.ask(owner, set(key.clone()))));
     let (core, now) = (mesh.cores.get_mut(&owner).expect("a node"), Millis(mesh.now));
     let mut actions = Vec::new();
     for (number, key) in (0..).zip(keys) {
@@ -57,34 +58,6 @@ fn changes_that_are_handled_together_reach_each_follower_in_one_frame() {
     });
     let changes: Vec<usize> = changes.collect();
     assert!(changes.len() <= 2 && changes.iter().sum::<usize>() == 50, "{changes:?}");
-}
-
-#[test]
-fn a_refusal_of_a_request_from_an_earlier_epoch_stands_above_what_an_owner_between_did() {
-    for is_late in [false, true] {
-        let mut mesh = Mesh::new();
-        let ([dead, ..], key) = (mesh.roles(), keys(&mesh).next().expect("a key"));
-        let slot = key.slot(SLOTS);
-        let earlier = mesh.cores[&dead].ownership().promised(slot);
-        mesh.ask(dead, set(key.clone()));
-        mesh.kill(dead);
-        let now = mesh.cores.values().next().expect("a node").ownership().promised(slot);
-        let step = ValueStep::new(key.clone(), ValueEdit::Delete).only_if(Condition::Absent);
-        let request = Arc::new(ValueRequest::Run(step.into()));
-        let operation = Operation {
-            slot,
-            epoch: if is_late { earlier } else { now },
-            lowest: 1,
-            number: 1,
-            channel: alice(),
-            options: OPTIONS,
-            body: Body::Values(ValueOperation { request, moved: false }),
-        };
-        mesh.sent(now.owner, Incarnation(9), PeerFrame::Operation(operation));
-        let values = &mesh.cores[&now.owner].ownership().holding(slot).expect("a value").values;
-        let stamp = values.state(&key, Millis(mesh.now)).version.stamp.expect("a value");
-        assert_eq!(stamp.epoch, if is_late { now } else { earlier });
-    }
 }
 
 #[test]
@@ -109,7 +82,7 @@ fn a_winner_vouches_for_no_value_if_others_still_see_the_members_that_it_has_los
         assert!(mesh.cores[&heir].ownership().owns(key.slot(SLOTS)));
         let reply = mesh.ask(heir, set(key));
         assert_eq!(
-            matches!(reply, Reply::Failed(ErrorCode::Internal)),
+            matches!(reply, Reply::Failed(ErrorCode::NoReplica)),
             others_see_them,
             "{reply:?}"
         );

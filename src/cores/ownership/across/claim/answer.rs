@@ -94,6 +94,7 @@ impl Ownership {
         if let Some(end) = parts.last_mut() {
             (end.live, end.vanished) = (live.into_iter().collect(), self.node.departures.tell(now));
             (end.last, end.brief) = (true, brief);
+            end.replica_sets = brief.map(|_| self.known_sets(ranges, now)).unwrap_or_default();
         }
         for part in parts {
             out.send(from, Lane::Data, PeerFrame::Promise(part));
@@ -121,6 +122,7 @@ fn parts(
             vanished: vec![],
             last: false,
             brief: None,
+            replica_sets: vec![],
         });
     };
     rejected.chunks(ANSWER_SLOTS).for_each(|chunk| push(chunk, &[], &[]));

@@ -22,8 +22,8 @@ impl ClaimQuestion {
     }
 
     /// `attempt` counts how often the node was asked before.
-    pub(super) fn send(&self, node: Incarnation, attempt: u32, outlook: &Outlook, out: &mut Out) {
-        let live = outlook.is_newer(node).then_some(self.live_hash);
+    pub(super) fn send(&self, node: Incarnation, attempt: u32, out: &mut Out) {
+        let live = Some(self.live_hash);
         let (claim, slots) = (self.number, self.slots.clone());
         out.send(node, Lane::Control, PeerFrame::Prepare { claim, attempt, slots, live });
     }

@@ -68,7 +68,7 @@ impl Ownership {
                 again.push((*node, asked.begin_again()));
             }
             for (node, attempt) in again {
-                claim.question.send(node, attempt, &self.node.outlook, out);
+                claim.question.send(node, attempt, out);
             }
             self.check_claim(number, now, out);
         }

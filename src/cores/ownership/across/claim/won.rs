@@ -38,9 +38,7 @@ impl Ownership {
         let outdated = Outdated::by(claim);
         let copies = outlook.copies_wanted();
         let mut missing = self.node.departures.missing(copies, &claim.passed_over, now);
-        if complete {
-            self.claims.open.remove(&number);
-        }
+        claim.values.open.clone_from(&slots);
         let Missing { incomplete_until, lacking_until } = &mut missing;
         (*incomplete_until, *lacking_until) =
             (until.max(*incomplete_until), until.max(*lacking_until));
@@ -52,6 +50,18 @@ impl Ownership {
             if let Some(mut owned) = self.slots.owned(*slot) {
                 owned.notes.unheard.clone_from(&unheard);
                 owned.begin(wanted, &mut self.node.context(now, out));
+            }
+        }
+        self.decide_values(number, false, now);
+        if let Some(claim) = self.claims.open.get_mut(&number) {
+            // Nodes that start meanwhile learn from this owner whom these slots wait for.
+            claim.values.open.iter().for_each(|slot| self.node.registry.publish(*slot));
+            self.node.agenda.unreviewed.extend(&claim.values.open);
+            if complete {
+                claim.slots.clone_from(&claim.values.open);
+            }
+            if claim.slots.is_empty() {
+                self.claims.open.remove(&number);
             }
         }
         self.slots.announce(Lane::Data, &told, (slots.iter().copied(), false), out);

@@ -8,7 +8,7 @@ use crate::protocol::message::OperationId;
 use crate::small_map::SmallMap;
 
 /// Gateways whose last operation number is remembered for a slot. Above it, the numbers of gateways that have
-/// left the cluster are forgotten.
+/// left the cluster are forgotten at once.
 const GATEWAYS_MAX: usize = 1_024;
 /// Gaps remembered for a slot. Above it, the oldest gap of a gateway is forgotten, and so are the numbers before it.
 pub const GAPS_MAX: usize = 256;
@@ -97,7 +97,7 @@ impl Applied {
     }
 
     /// The last operation of each gateway.
-    pub(super) fn all_last(&self) -> impl Iterator<Item = OperationId> {
+    pub(crate) fn all_last(&self) -> impl Iterator<Item = OperationId> {
         let last = |(gateway, row): (&Incarnation, &Row)| (*gateway, row.last);
         self.rows.iter().map(last).map(|(gateway, number)| OperationId { gateway, number })
     }
@@ -206,12 +206,17 @@ impl Applied {
     pub(super) fn forget_gateways(&mut self, live: impl Fn(Incarnation) -> bool) -> bool {
         let too_many = self.rows.len() > GATEWAYS_MAX;
         if too_many {
-            self.rows.retain(|gateway, _| live(*gateway));
-            if !self.gaps.is_bare() {
-                self.gaps.0.retain(|gap, _| live(gap.gateway));
-            }
+            self.retain(live);
         }
         too_many
+    }
+
+    /// Forgets the numbers of all gateways but those that `stay`.
+    pub(super) fn retain(&mut self, stay: impl Fn(Incarnation) -> bool) {
+        self.rows.retain(|gateway, _| stay(*gateway));
+        if !self.gaps.is_bare() {
+            self.gaps.0.retain(|gap, _| stay(gap.gateway));
+        }
     }
 }
 

@@ -59,8 +59,12 @@ impl Holding {
             Change::Key { channel, key, operation } => {
                 self.note_shown(channel, key.clone(), *operation, now);
             }
-            Change::Values { change, lowest } => {
-                self.values.merge(change, *lowest, now);
+            Change::ForgetGateways { gateways } => {
+                self.applied.retain(|gateway| !gateways.contains(&gateway));
+            }
+            Change::TakeOverValues { epoch, base } => self.values.take_over(*epoch, *base, now),
+            Change::Values { change, lowest, link } => {
+                self.values.apply(change, *lowest, *link, now);
                 change.replies.iter().for_each(|reply| self.applied.note(reply.operation));
             }
             Change::ForgetValues { keys } => {

@@ -14,7 +14,7 @@ use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Position, Slot};
 use crate::protocol::peer::{
     EventsCopy, KeyCopy, LooseCopy, LoosePublication, RareCopy, ReplyCopy, SidesCopy, SlotCopy,
-    StreamCopy, StreamTop, ValuesCopy,
+    StreamCopy, StreamTop, TablePart, ValuesCopy,
 };
 use crate::protocol::time::Millis;
 
@@ -89,7 +89,8 @@ impl Holding {
     pub fn merge_from(&mut self, copy: SlotCopy, owner: bool, now: Millis) -> bool {
         self.changed();
         let mut whole = true;
-        let RareCopy { removed, events, values } = copy.rare.map(|rare| *rare).unwrap_or_default();
+        let RareCopy { removed, events, values, table_part } =
+            copy.rare.map(|rare| *rare).unwrap_or_default();
         let events = events.filter(|events| *events != EventsCopy::default());
         events.into_iter().for_each(|events| self.merge_events(events, now));
         for user in copy.users {
@@ -123,7 +124,16 @@ impl Holding {
             self.place_loose(&channel, Arrived::Any, now);
             self.drop_removed_from_line(&channel, true);
         }
-        values.into_iter().for_each(|values| self.values.merge(&values, 0, now));
+        match (values, table_part) {
+            (Some(values), Some(TablePart::Last(version))) => {
+                self.values.merge_table(&values, version, now);
+                // The owner's changes must continue its copy.
+                whole &= !(owner && self.values.has_early_changes());
+            }
+            (Some(values), None) => self.values.merge_part(&values, now),
+            // `Pieces` joins the parts of a table.
+            (Some(_), Some(TablePart::More)) | (None, _) => {}
+        }
         // If something is missing, a number may stand for a publication that isn't here.
         if whole {
             self.applied.note_all(&copy.applied);
@@ -182,19 +192,28 @@ impl CopyParts {
         SlotCopy { slot, applied, streams, loose, keys, users, rare: None }
     }
 
-    /// First it is said which operations may have run, so that no node runs one again on values that have its result. Then
-    /// come the values, and only then the replies that rest on them.
+    /// Adds the values, and then the replies that rest on them.
     fn add_values(&mut self, table: &ValueTable, now: Millis) {
-        let epoch = table.epoch();
-        for copy in table.replies().copies(now).map(|copy| ReplyCopy { reply: None, ..copy }) {
-            self.room(copy.bytes()).rare_mut().values_mut(epoch).replies.push(copy);
+        let (epoch, version) = (table.epoch(), table.version());
+        let first = self.done.len() - 1;
+        if version.is_none() {
+            // These parts are merged one by one, and no node may run an operation again on values that have its result.
+            for copy in table.replies().copies(now).map(|copy| ReplyCopy { reply: None, ..copy }) {
+                self.room(copy.bytes()).rare_mut().values_mut(epoch).replies.push(copy);
+            }
         }
         for copy in table.copies(now) {
             self.room(copy.bytes()).rare_mut().values_mut(epoch).values.push(copy);
         }
-        for copy in table.replies().copies(now).filter(|copy| copy.reply.is_some()) {
+        for copy in table.replies().copies(now) {
             self.room(copy.bytes()).rare_mut().values_mut(epoch).replies.push(copy);
         }
+        let Some(version) = version else { return };
+        for part in &mut self.done[first..] {
+            part.rare_mut().values_mut(epoch);
+            part.rare_mut().table_part = Some(TablePart::More);
+        }
+        self.room(0).rare_mut().table_part = Some(TablePart::Last(version));
     }
 
     /// A part that has room for so many bytes more.

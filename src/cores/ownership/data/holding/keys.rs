@@ -259,7 +259,7 @@ impl Keys {
         self.text + self.of_operations.len() * KEY_BYTES
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 

@@ -1,22 +1,26 @@
-//! Joins the pieces of a stream that is too long for one part of a copy. The node that pulls a copy does
-//! this, with the parts in the order in which `copies` made them.
-use crate::protocol::peer::{SlotCopy, StreamCopy};
+//! Joins the pieces of a stream, or of a table of values, that is too long for one part of a copy. The node that pulls a
+//! copy does this, with the parts in the order in which `copies` made them.
+use crate::protocol::peer::{SlotCopy, StreamCopy, TablePart, ValuesCopy};
 
-/// The pieces of a stream's copy, until all have come. They can't be merged one by one: if lines have parted,
-/// the beginning of one says too little.
+/// The pieces that wait for the rest. They can't be merged one by one: if lines have parted, the beginning of one says
+/// too little, and half a table would have half a transaction.
 #[derive(Debug, Default)]
-pub struct Pieces(Option<StreamCopy>);
+pub struct Pieces {
+    stream: Option<StreamCopy>,
+    values: Option<ValuesCopy>,
+}
 
 impl Pieces {
-    /// Takes the next part of a copy, and returns it with the streams that are complete. `None` if it doesn't
-    /// continue the part before.
-    pub fn join(&mut self, part: SlotCopy) -> Option<SlotCopy> {
-        if self.0.is_some() && part.streams.is_empty() {
+    /// Takes the next part of a copy, and returns it with the streams and the table that are complete. `None` if it
+    /// doesn't continue the part before.
+    pub fn join(&mut self, mut part: SlotCopy) -> Option<SlotCopy> {
+        self.join_values(&mut part)?;
+        if self.stream.is_some() && part.streams.is_empty() {
             return None;
         }
         let mut streams = Vec::with_capacity(part.streams.len());
         for mut copy in part.streams {
-            if let Some(mut begun) = self.0.take() {
+            if let Some(mut begun) = self.stream.take() {
                 if begun.channel != copy.channel {
                     return None;
                 }
@@ -25,10 +29,27 @@ impl Pieces {
                 copy = begun;
             }
             match copy.goes_on {
-                true => self.0 = Some(copy),
+                true => self.stream = Some(copy),
                 false => streams.push(copy),
             }
         }
         Some(SlotCopy { streams, ..part })
+    }
+
+    fn join_values(&mut self, part: &mut SlotCopy) -> Option<()> {
+        let Some(rare) = part.rare.as_deref_mut().filter(|rare| rare.table_part.is_some()) else {
+            return self.values.is_none().then_some(());
+        };
+        let mut values = rare.values.take()?;
+        if let Some(mut begun) = self.values.take() {
+            begun.values.append(&mut values.values);
+            begun.replies.append(&mut values.replies);
+            values = begun;
+        }
+        match rare.table_part.take_if(|part| *part == TablePart::More) {
+            Some(_) => self.values = Some(values),
+            None => rare.values = Some(values),
+        }
+        Some(())
     }
 }

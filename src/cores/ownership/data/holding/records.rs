@@ -65,9 +65,10 @@ impl Holding {
         self.users.change_all(|record| record.touch(now));
     }
 
-    /// Forgets what other nodes may have deleted from records and values while this one was away for so long.
+    /// Forgets what other nodes may have deleted without a trace while this one was away for so long. The history of
+    /// values is such a trace.
     pub fn forget_after(&mut self, away_ms: u64) {
-        if away_ms >= STALE_VALUES_MS {
+        if away_ms >= STALE_VALUES_MS && !self.values.has_history() {
             self.values.take();
         }
         self.users.change_all(|record| record.forget_after(away_ms));

@@ -1,10 +1,8 @@
 //! The replies that operations on values got. A gateway sends an operation again until it is answered, also to the next
 //! owner, and must get the first reply: otherwise a counter would count twice, or a caller would find its own lock taken.
 //!
-//! A reply counts only while no later owner has worked on the values without knowing it. That owner may have given the
-//! same lock to somebody else. So a holder keeps only the replies of the highest epoch that it knows, and each new owner
-//! logs those that it knows again, under its own epoch. Of other operations it is only known that they may have run.
-use crate::mutant::{Rule, without};
+//! Replies are a part of the table. If two tables are merged key by key, only the replies of the later one count. Of the
+//! other operations it is only known that they may have run.
 use crate::protocol::ids::Epoch;
 use crate::protocol::message::OperationId;
 use crate::protocol::peer::{ReplyCopy, ValuesCopy};
@@ -27,21 +25,16 @@ impl KeptReply {
     }
 }
 
-/// See the module.
+/// The replies of a table, by operation.
 #[derive(Clone, Debug)]
 pub struct KeptReplies {
-    epoch: Epoch,
     by_operation: SmallMap<OperationId, KeptReply>,
     bytes: usize,
 }
 
 impl KeptReplies {
     pub(super) const fn new() -> Self {
-        Self { epoch: Epoch::NONE, by_operation: SmallMap::new(), bytes: 0 }
-    }
-
-    pub(super) fn epoch(&self) -> Epoch {
-        self.epoch
+        Self { by_operation: SmallMap::new(), bytes: 0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -75,16 +68,15 @@ impl KeptReplies {
         })
     }
 
-    pub(super) fn merge(&mut self, copy: &ValuesCopy, lowest: u64, now: Millis) {
-        let doubts = !without(Rule::RepliesOfLastOwner);
-        if copy.epoch > self.epoch && doubts {
+    /// Adds the replies of a change or a copy to those of a table of this `epoch`.
+    pub(super) fn merge(&mut self, copy: &ValuesCopy, epoch: Epoch, lowest: u64, now: Millis) {
+        if copy.epoch > epoch {
             self.by_operation.values_mut().for_each(|kept| kept.reply = None);
             self.weigh();
         }
-        self.epoch = self.epoch.max(copy.epoch);
         for ReplyCopy { operation, reply, ttl_ms } in &copy.replies {
             self.forget_before(OperationId { number: lowest, ..*operation });
-            let reply = reply.as_ref().filter(|_| copy.epoch == self.epoch || !doubts);
+            let reply = reply.as_ref().filter(|_| copy.epoch >= epoch);
             if reply.is_some() || !self.has(*operation) {
                 let kept = KeptReply { reply: reply.cloned(), until: now + *ttl_ms };
                 self.bytes += kept.weight();

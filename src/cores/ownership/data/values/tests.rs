@@ -1,4 +1,6 @@
 //! Tables of values: what they show, how they merge, and what time does to them.
+mod histories;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use smallvec::smallvec;
@@ -41,7 +43,7 @@ fn replied(term: u64, number: u64) -> ValuesCopy {
 
 fn table_of<'a>(changes: impl IntoIterator<Item = &'a ValuesCopy>) -> ValueTable {
     let mut table = ValueTable::default();
-    changes.into_iter().for_each(|change| table.merge(change, 0, Millis(0)));
+    changes.into_iter().for_each(|change| table.merge_part(change, Millis(0)));
     table
 }
 
@@ -53,7 +55,7 @@ fn a_value_ends_and_its_tombstone_keeps_earlier_ones_away_until_it_is_forgotten(
     assert_eq!(table.state(&key(1), Millis(50)).value, None);
     let fingerprint = table.fingerprint();
     table.expire(Millis(60));
-    table.merge(&earlier, 0, Millis(60));
+    table.merge_part(&earlier, Millis(60));
     assert_eq!((table.state(&key(1), Millis(60)).value, table.fingerprint()), (None, fingerprint));
     assert!(table.idle(Millis(49 + TOMBSTONE_MS)).is_empty());
     table.forget(&table.idle(Millis(50 + TOMBSTONE_MS)));
@@ -98,9 +100,9 @@ fn a_reply_counts_until_a_later_owner_has_worked_without_it() {
         let mut table = table_of(&order);
         let counts = |table: &ValueTable, n| table.replies().of(operation(n)).is_some();
         assert!(table.replies().has(operation(1)) && !counts(&table, 1) && counts(&table, 2));
-        table.merge(&replied(2, 1), 0, Millis(0));
+        table.merge_part(&replied(2, 1), Millis(0));
         assert!(counts(&table, 1), "the later owner has logged it again");
-        table.merge(&replied(2, 3), 2, Millis(1));
+        table.apply(&replied(2, 3).into(), 2, None, Millis(1));
         assert!(!table.replies().has(operation(1)) && counts(&table, 2) && table.is_weighed());
         table.expire(Millis(1 + REPLY_MS));
         assert!(table.is_empty());

@@ -9,7 +9,7 @@ use crate::protocol::value::{KeySpace, ValueKey};
 
 /// A node that was neither owner nor follower for so long drops its values, once others have them.
 pub const STALE_VALUES_MS: u64 = RECORD_TTL_MIN_MS;
-/// How long a tombstone is kept: twice as long as a node with an earlier value may take to come back.
+/// How long a tombstone is kept. Tables without a history need it for twice as long as a stale copy lasts.
 pub const TOMBSTONE_MS: u64 = 2 * STALE_VALUES_MS;
 
 /// When time next does something to a key.
@@ -22,7 +22,8 @@ pub(super) fn due(key: &ValueKey, last: &LastChange, is_live: bool) -> Millis {
 }
 
 impl ValueTable {
-    /// Turns values that have ended into tombstones, and forgets old replies.
+    /// Turns values that have ended into tombstones, and forgets old replies. A table with a history also forgets old
+    /// tombstones: its fingerprint doesn't depend on them.
     pub fn expire(&mut self, now: Millis) {
         self.replies.expire(now);
         if now < self.due {
@@ -33,6 +34,9 @@ impl ValueTable {
         for (key, tombstone) in ended.collect::<Vec<_>>() {
             self.remove(&key);
             self.insert(key, tombstone, false);
+        }
+        if self.history.is_some() {
+            self.idle(now).iter().for_each(|old| self.remove(&old.key));
         }
         let live = self.live.iter().map(|(key, last)| due(key, last, true));
         let gone = self.gone.iter().map(|(key, last)| due(key, last, false));
@@ -48,8 +52,11 @@ impl ValueTable {
         old.map(|(key, last)| ForgottenKey { key: key.clone(), stamp: last.stamp }).collect()
     }
 
-    /// Forgets keys, unless they were changed since.
+    /// Forgets keys of a table without a history, unless they were changed since.
     pub fn forget(&mut self, keys: &[ForgottenKey]) {
+        if self.history.is_some() {
+            return;
+        }
         for ForgottenKey { key, stamp } in keys {
             if self.last(key).is_some_and(|last| last.stamp <= *stamp) {
                 self.remove(key);

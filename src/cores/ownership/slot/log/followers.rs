@@ -4,6 +4,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Log;
+use crate::ownership::slot::replication::SILENT_FOLLOWER_MS;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::Change;
 use crate::protocol::time::Millis;
@@ -28,6 +29,8 @@ pub(crate) struct Follower {
     pub(crate) followed: u64,
     /// When it was asked for the copy.
     pub(crate) asked: Option<Millis>,
+    /// The number of the copy for which requests wait.
+    pub(crate) urgent: u64,
     /// Since when it has acknowledged nothing of what was sent.
     pub(crate) since: Millis,
     /// When the unacknowledged changes were last sent again, and the pause until the next time; 0 = it isn't
@@ -69,6 +72,7 @@ impl Log {
             number,
             followed: 0,
             asked: None,
+            urgent: 0,
             since: now,
             tried: now,
             retry_ms: 0,
@@ -96,6 +100,24 @@ impl Log {
         }
     }
 
+    /// Marks the copies that followers lack as urgent. If too few followers answer, a spare becomes one. Returns whether a
+    /// follower must be asked.
+    pub(crate) fn hurry_followers(&mut self, required: usize, now: Millis) -> bool {
+        let answers = |it: &&Follower| !it.spare && it.silent_ms(now) < SILENT_FOLLOWER_MS;
+        if self.followers.values().filter(answers).count() + 1 < required {
+            let spare = self.followers.iter().find(|(_, it)| it.spare).map(|(node, _)| *node);
+            spare.into_iter().for_each(|spare| self.promote(spare));
+        }
+        let mut must_ask = false;
+        for follower in self.followers.values_mut().filter(|it| !it.spare && !it.is_whole()) {
+            if std::mem::replace(&mut follower.urgent, follower.number) != follower.number {
+                follower.asked = None;
+            }
+            must_ask |= follower.asked.is_none();
+        }
+        must_ask
+    }
+
     /// The changes that a follower is to be sent now, and the index before them. A follower that is silent
     /// for long gets few.
     pub(crate) fn next(&mut self, node: Incarnation, now: Millis) -> (u64, Vec<Arc<Change>>) {
@@ -120,7 +142,7 @@ impl Log {
         loop {
             let holders = self.followers.values().filter(|f| f.is_whole() || f.from <= committed);
             let mut acked: SmallVec<[u64; 6]> = holders.map(|f| f.acked).collect();
-            acked.push(self.stored.unwrap_or(0).min(self.last()));
+            acked.push(self.stored());
             acked.sort_unstable_by(|one, other| other.cmp(one));
             match acked.get(required.saturating_sub(1)) {
                 Some(next) if *next > committed => committed = *next,
@@ -171,8 +193,18 @@ impl Log {
     /// Notes that the holding has grown beside the log. All followers need a new copy, also those that come
     /// later.
     pub(crate) fn outdate(&mut self) {
-        self.founded = false;
         self.stored = self.stored.filter(|stored| *stored == u64::MAX);
+        self.ask_followers_again();
+    }
+
+    /// Whether a follower has a copy, or was asked to pull one.
+    pub(crate) fn has_asked_followers(&self) -> bool {
+        self.followers.values().any(|it| it.is_whole() || it.asked.is_some() || it.urgent > 0)
+    }
+
+    /// Lets no follower count as whole before it has compared its copy again.
+    pub(crate) fn ask_followers_again(&mut self) {
+        self.founded = false;
         for follower in self.followers.values_mut() {
             self.last_copy += 1;
             (follower.number, follower.asked) = (self.last_copy, None);

@@ -170,6 +170,15 @@ impl Log {
         self.waiting.iter_mut().rev().find(|waiting| of(waiting))
     }
 
+    /// The index of the first uncommitted change of values after this index.
+    pub(crate) fn first_of_values(&self, after: u64) -> Option<u64> {
+        let later = self.waiting.range(self.waiting.partition_point(|it| it.index <= after)..);
+        later
+            .into_iter()
+            .find(|it| matches!(it.place, Some(ChangePlace::Values(_))))
+            .map(|it| it.index)
+    }
+
     /// Finds the uncommitted change whose commit the gateway of an operation will be told.
     pub(crate) fn waiting_with(&mut self, operation: OperationId) -> Option<&mut WaitingChange> {
         let result = (operation.gateway, operation.number);

@@ -82,7 +82,9 @@ impl OwnedSlot<'_> {
         for (user, stamped) in changes.collect::<Vec<_>>() {
             self.log_user_again(&user, stamped, cx);
         }
-        OwnedValues(self).log_taken_over(cx);
+        if cx.node.outlook.has_older_nodes {
+            OwnedValues(self).log_taken_over(cx);
+        }
     }
 
     /// Logs a publication under the name that it has, unless it is waiting to be committed.
@@ -118,6 +120,7 @@ impl OwnedSlot<'_> {
         }
         self.log_uncommitted(cx);
         cx.node.agenda.unfollowed.insert(self.id);
+        cx.node.agenda.unreviewed.insert(self.id);
         self.adopt_loose(cx);
         self.look_for_events(cx.node);
     }

@@ -36,6 +36,7 @@ impl OwnedSlot<'_> {
         if follower.from != ack.from || ack.index > last {
             return;
         }
+        let was_silent = follower.silent_ms(cx.now) >= SILENT_FOLLOWER_MS;
         if ack.index > follower.acked {
             // The follower may hold more than what was sent to it again.
             follower.sent = follower.sent.max(ack.index);
@@ -49,6 +50,12 @@ impl OwnedSlot<'_> {
             cx.node.agenda.unsent.insert(self.id);
         }
         log.shorten();
+        if was_silent && cx.node.registry.is_active() {
+            log.plan_followers(self.id, cx.now, cx.node);
+        }
+        if cx.node.agenda.unready.contains(&self.id) {
+            cx.node.agenda.unreviewed.insert(self.id);
+        }
         self.try_commit(cx);
     }
 
@@ -72,7 +79,7 @@ impl OwnedSlot<'_> {
 impl Log {
     /// Chooses the followers of the slot. Call this when the outlook has changed, too.
     pub(crate) fn plan_followers(&mut self, slot: Slot, now: Millis, node: &mut SlotHost) {
-        let SlotHost { me, outlook, agenda, .. } = node;
+        let SlotHost { me, outlook, agenda, registry, .. } = node;
         let targets = outlook.targets(*me, slot);
         // A dead node holds nothing any more, whatever it has acknowledged.
         self.followers.retain(|node, _| outlook.lives(*node));
@@ -84,10 +91,17 @@ impl Log {
             }
             agenda.unfollowed.insert(slot);
         }
-        // Nodes that held copies before count until all new followers have whole copies.
-        let whole = |node: &Incarnation| self.followers.get(node).is_some_and(|f| f.is_whole());
-        if targets.iter().all(whole) {
+        // Nodes that held copies before count until all new followers have whole copies. A replica that stands in for a
+        // silent follower stays until that one answers.
+        let is_silent =
+            |it: &Follower| registry.is_active() && it.silent_ms(now) >= SILENT_FOLLOWER_MS;
+        let is_able =
+            |node| self.followers.get(node).is_some_and(|it| it.is_whole() && !is_silent(it));
+        if targets.iter().all(is_able) {
             self.followers.retain(|node, follower| targets.contains(node) || follower.spare);
+        }
+        if registry.is_active() {
+            agenda.unreviewed.insert(slot);
         }
         agenda.unsent.insert(slot);
         agenda.unheld.insert(slot);
@@ -96,7 +110,7 @@ impl Log {
     /// Sends changes again to silent followers. If a commit waits for one, the next node of the ring stands
     /// in for it.
     pub(crate) fn check_silent_followers(&mut self, slot: Slot, now: Millis, node: &mut SlotHost) {
-        let SlotHost { me, outlook, agenda, counts, .. } = node;
+        let SlotHost { me, outlook, agenda, counts, registry, .. } = node;
         let mut silent = 0;
         let mut spare = None;
         for (node, follower) in &mut self.followers {
@@ -115,6 +129,9 @@ impl Log {
         }
         if silent < SILENT_FOLLOWER_MS || self.uncommitted() == 0 {
             return;
+        }
+        if registry.is_active() {
+            agenda.unreviewed.insert(slot);
         }
         match spare {
             None => {
@@ -136,10 +153,11 @@ impl Log {
     }
 
     /// Adds the followers that have no whole copy and are to be asked now to pull one. `sends`: whether a copy is on its
-    /// way to a node. `holding`: the owner's data. Returns whether all followers have whole copies.
+    /// way to a node. `holding`: the owner's data, whose values it took over at the index `taken_over`.
+    /// Returns whether all followers have whole copies.
     pub(crate) fn ask_to_follow(
         &mut self,
-        (SlotTerm { slot, term }, holding): (SlotTerm, &Holding),
+        (SlotTerm { slot, term }, holding, taken_over): (SlotTerm, &Holding, u64),
         sends: impl Fn(Incarnation) -> bool,
         now: Millis,
         asked: &mut BTreeMap<Incarnation, Vec<FollowedSlot>>,
@@ -152,10 +170,14 @@ impl Log {
             }
             all = false;
             let lately = follower.asked.is_some_and(|at| now.since(at) < FOLLOW_AGAIN_MS);
-            if !lately && !sends(*node) {
+            // A follower that has yet to get what this owner took over would pull a copy that it may have.
+            let is_early =
+                follower.acked < taken_over && follower.silent_ms(now) < SILENT_FOLLOWER_MS;
+            if !lately && !is_early && !sends(*node) {
                 follower.asked = Some(now);
                 let (number, digest) = (follower.number, holding.digest());
-                let followed = FollowedSlot { slot, term, number, digest, committed };
+                let urgent = follower.urgent == number;
+                let followed = FollowedSlot { slot, term, number, digest, committed, urgent };
                 asked.entry(*node).or_default().push(followed);
             }
         }

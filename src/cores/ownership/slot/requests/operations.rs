@@ -76,7 +76,7 @@ impl OwnedSlot<'_> {
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let Operation { epoch, lowest, number, channel, options, body, .. } = operation;
+        let Operation { lowest, number, channel, options, body, .. } = operation;
         let id = OperationId { gateway, number };
         let applied = self.hold(&mut cx.node.held).applied().last(gateway);
         let judged = self.log_mut().map_or(0, |log| log.last_judged(gateway));
@@ -102,15 +102,13 @@ impl OwnedSlot<'_> {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
             Body::User(change) => self.change_user((id, known), (channel, ttl_ms), change, cx),
-            Body::Values(mut operation) => {
-                // This copy may have waited here or on its way, while an earlier owner got another copy.
-                operation.moved |= epoch < self.epoch;
+            Body::Values(operation) => {
                 let (mut values, judged) =
                     (OwnedValues(self), JudgedOperation { id, lowest, known });
                 if values.is_doubtful(judged) {
                     return Some(Outcome::Failed(ErrorCode::Internal));
                 }
-                values.apply(judged, operation, cx)
+                values.apply(judged, &operation.request, cx)
             }
             Body::RemoveHistory => self.remove_history((id, known), (channel, ttl_ms), cx),
             Body::Show { message, key } => {
@@ -211,7 +209,8 @@ impl OwnedSlot<'_> {
             Some(Outcome::Failed(code)) => {
                 self.log(cx).into_iter().for_each(|log| log.refuse(id, *code));
             }
-            None | Some(Outcome::Changed { .. } | Outcome::Published { .. }) => {
+            None
+            | Some(Outcome::Changed { .. } | Outcome::Published { .. } | Outcome::Values(_)) => {
                 self.log(cx).into_iter().for_each(|log| log.judge(id));
             }
             Some(_) => {}

@@ -1,4 +1,5 @@
-//! A new owner logs the values that it has taken over from earlier ones. This module makes these changes.
+//! While the cluster has nodes of version 4, a new owner logs the values that it has taken over from earlier ones. This
+//! module makes these changes.
 use crate::ownership::data::holding::COPY_BYTES;
 use crate::ownership::data::values::ValueTable;
 use crate::protocol::ids::Epoch;
@@ -85,10 +86,10 @@ mod tests {
         // In the second case, the owner of term 2 didn't know the reply, so it no longer counts.
         for (last_term, counts) in [(1, true), (2, false)] {
             let (mut owner, mut follower) = (ValueTable::default(), ValueTable::default());
-            owner.merge(&made, 0, now);
-            owner.merge(&ValuesCopy::new(epoch(last_term)), 0, now);
+            owner.merge_part(&made, now);
+            owner.merge_part(&ValuesCopy::new(epoch(last_term)), now);
             for change in inherited(&owner, epoch(3), true, now) {
-                follower.merge(&change, 0, now);
+                follower.merge_part(&change, now);
                 assert!(follower.replies().has(operation), "after term {last_term}");
             }
             assert!(follower.state(&key, now).value.is_some());

@@ -15,6 +15,7 @@ use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::peer::{Answer, Lane, Outcome, PeerFrame, ValuesCopy};
 use crate::protocol::time::Millis;
+use crate::protocol::user::Stamp;
 use crate::protocol::value::{ValueAnswer, ValueKey, ValueQuery, ValueState};
 
 /// An answer for a gateway.
@@ -37,18 +38,19 @@ impl HeldAnswer {
 #[derive(Clone, Debug)]
 pub(crate) struct WaitingValues {
     change: Arc<ValuesCopy>,
+    index: u64,
     pub(crate) answers: Vec<HeldAnswer>,
 }
 
 impl WaitingValues {
-    pub(crate) fn new(change: Arc<ValuesCopy>) -> Self {
-        Self { change, answers: Vec::new() }
+    pub(crate) fn new(change: Arc<ValuesCopy>, index: u64) -> Self {
+        Self { change, index, answers: Vec::new() }
     }
 
     /// Notes in the data that the change is committed.
     pub(crate) fn commit(&self, holding: &mut Holding) {
         if let Some(table) = holding.values.existing() {
-            self.change.values.iter().for_each(|value| table.commit(value));
+            table.commit(Stamp { epoch: self.change.epoch, index: self.index });
         }
     }
 
@@ -71,11 +73,25 @@ impl SlotState {
         let owned = self.owner()?;
         let table = self.holding().map_or(ValueTable::NOTHING, |holding| &holding.values);
         let state = table.committed_state(key, now)?;
-        (owned.is_known_current(node, now) && !owned.may_lack_data(now)).then_some(state)
+        let is_ready = !owned.may_lack_values(now) && owned.has_replicas(node);
+        (is_ready && owned.has_lease_for_values(node, now)).then_some(state)
     }
 }
 
 impl OwnedValues<'_, '_> {
+    /// Whether a question can be answered now. If not, it waits for the slot's replicas, or for a lease.
+    pub(in crate::ownership::slot) fn takes_reads(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        let (slot, refuses) = (self.0.id, self.0.notes.may_lack_values(cx.now));
+        if refuses || !self.takes_requests(cx) {
+            return refuses;
+        }
+        let has_lease = self.0.notes.has_lease_for_values(cx.node, cx.now);
+        if !has_lease {
+            self.0.notes.ask_for_lease(slot, cx);
+        }
+        has_lease
+    }
+
     /// Answers the question with this `number` of a gateway, now or later.
     pub(in crate::ownership::slot) fn answer(
         &mut self,
@@ -87,7 +103,9 @@ impl OwnedValues<'_, '_> {
         let table = self.table();
         let (answer, is_committed) = match query {
             ValueQuery::Reserve(queue) => return self.reserve(queue, to, number, cx),
-            _ if self.may_lack_some(cx.now) => (Answer::Failed(ErrorCode::Internal), true),
+            _ if self.0.notes.may_lack_values(cx.now) => {
+                (Answer::Failed(Self::refusal(cx.node)), true)
+            }
             ValueQuery::Read(key) => {
                 let state = ValueAnswer::State(table.state(key, cx.now));
                 (Answer::Value(state), table.is_committed(key))

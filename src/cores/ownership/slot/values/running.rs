@@ -19,13 +19,11 @@ pub(super) struct ValueRun<'a> {
     stamp: Stamp,
     now: Millis,
     written: SmallMap<ValueKey, Option<StoredValue>>,
-    /// Keys that are logged again under the stamps that they have.
-    repeated: SmallMap<ValueKey, Stamp>,
 }
 
 impl<'a> ValueRun<'a> {
     pub(super) fn new(table: &'a ValueTable, stamp: Stamp, now: Millis) -> Self {
-        Self { table, stamp, now, written: SmallMap::new(), repeated: SmallMap::new() }
+        Self { table, stamp, now, written: SmallMap::new() }
     }
 
     pub(super) fn run(&mut self, request: &ValueRequest) -> ValueReply {
@@ -66,40 +64,10 @@ impl<'a> ValueRun<'a> {
         Some(LentJob { key, bytes })
     }
 
-    /// Writes the keys that a request may change once more, as they are now. Call this if an earlier owner may have run the
-    /// request. A node that is away may hold what that owner, or one between, has done and never committed. It would
-    /// contradict the reply when it comes back, so this owner's stamp must stand above it.
-    pub(super) fn vouch_for(&mut self, request: &ValueRequest, reply: &ValueReply) {
-        match (request, reply) {
-            (ValueRequest::Run(transaction), _) => {
-                let writing = transaction.steps.iter().filter(|step| step.writes());
-                writing.for_each(|step| self.write_again(&step.key));
-            }
-            (_, ValueReply::Queued(key) | ValueReply::Lent(Some(LentJob { key, .. }))) => {
-                self.write_again(key);
-            }
-            _ => {}
-        }
-    }
-
-    fn write_again(&mut self, key: &ValueKey) {
-        if self.written.contains_key(key) {
-            return;
-        }
-        let state = self.table.state(key, self.now);
-        // A stamp of this owner stays: a new one would break the guards of others.
-        if let Some(stamp) = state.version.stamp.filter(|it| it.epoch == self.stamp.epoch) {
-            self.repeated.insert(key.clone(), stamp);
-        }
-        self.written.insert(key.clone(), state.value);
-    }
-
     /// The changes to log.
     pub(super) fn into_written(self) -> SmallVec<[ValueCopy; 1]> {
-        let copy = |(key, value)| {
-            let stamp = self.repeated.get(&key).copied().unwrap_or(self.stamp);
-            ValueCopy { key, stamp, value, gone_ms: 0, committed: false }
-        };
+        let stamp = self.stamp;
+        let copy = |(key, value)| ValueCopy { key, stamp, value, gone_ms: 0, committed: false };
         self.written.into_iter().map(copy).collect()
     }
 }

@@ -1,0 +1,137 @@
+/* The replication of one slot's values with partition = "majority": five nodes, two copies.
+   Any node may claim at any time, and any message may be lost, so this covers partitions and pauses.
+   Checked: each acknowledged history continues the one that was acknowledged before it.
+   Not modelled: restarts, changes of the membership, leases, replies.
+
+   -DWITHOUT_x switches one rule off; the check must then fail. */
+#define NODES 5
+#define EPOCHS 3
+#define SETS 3
+#define WRITES 2
+
+#define BIT(node) (1 << (node))
+#define COUNT(mask) (((mask) & 1) + ((mask) >> 1 & 1) + ((mask) >> 2 & 1) + ((mask) >> 3 & 1) + ((mask) >> 4 & 1))
+#define IS_MAJORITY(mask) (2 * COUNT(mask) > NODES)
+
+/* A table is the list of its writes, two bits each, with the epoch that last took it over. */
+byte promised[NODES], table[NODES], length[NODES], taken_over[NODES];
+/* Replica sets are numbered as they are chosen, from 1. `known`: the latest one that a node has registered. */
+byte set_nodes[SETS + 1], set_epoch[SETS + 1], known[NODES];
+/* For each owner: its follower, and whether a majority has registered the two. */
+bit owns[NODES], is_registered[NODES];
+byte follower[NODES];
+byte epochs, sets, writes, acknowledged, acknowledged_length;
+hidden byte i, best, latest;
+
+#define IS_LATER_SET(one, other) (set_epoch[one] * 8 + one > set_epoch[other] * 8 + other)
+#define IS_LATER_TABLE(one, other) (taken_over[one] * 8 + length[one] > taken_over[other] * 8 + length[other])
+#define HAS_TABLE_OF(node, owner) (taken_over[node] == promised[owner] && length[node] == length[owner])
+
+inline promise(node, epoch) {
+  if
+  :: epoch > promised[node] -> promised[node] = epoch; owns[node] = 0; is_registered[node] = 0; follower[node] = 0
+  :: else
+  fi
+}
+
+inline copy(to, from) {
+  table[to] = table[from]; length[to] = length[from]; taken_over[to] = taken_over[from]
+}
+
+/* The claimant hears from the nodes in `reached`. It serves only if one of them is in the latest set. */
+inline claim() {
+  epochs++; best = node; latest = 0;
+  for (i : 0 .. NODES - 1) {
+    if
+    :: reached & BIT(i) ->
+       promise(i, epochs);
+       if :: IS_LATER_TABLE(i, best) -> best = i :: else fi;
+       if :: IS_LATER_SET(known[i], latest) -> latest = known[i] :: else fi
+    :: else
+    fi
+  }
+  if
+#ifndef WITHOUT_WAITING
+  :: !(set_nodes[latest] & reached)
+#else
+  :: false
+#endif
+  :: else -> copy(node, best); taken_over[node] = epochs; owns[node] = 1
+  fi
+}
+
+/* The owner chooses `other` as its follower, and the nodes in `reached` hear of it. */
+inline register_set() {
+  sets++; set_nodes[sets] = BIT(node) | BIT(other); set_epoch[sets] = promised[node]; follower[node] = other;
+  for (i : 0 .. NODES - 1) {
+    if
+    :: reached & BIT(i) && promised[i] <= promised[node] -> promise(i, promised[node]); known[i] = sets
+    :: else -> reached = reached & ~BIT(i)
+    fi
+  }
+#ifdef WITHOUT_MAJORITY
+  is_registered[node] = 1
+#else
+  is_registered[node] = IS_MAJORITY(reached)
+#endif
+}
+
+#define AN_OWNER if :: owns[0] -> node = 0 :: owns[1] -> node = 1 :: owns[2] -> node = 2 :: owns[3] -> node = 3 :: owns[4] -> node = 4 fi
+#ifdef WITHOUT_COPY
+#define MAY_FOLLOW true
+#else
+#define MAY_FOLLOW HAS_TABLE_OF(other, node)
+#endif
+#define DONE node = 0; other = 0; reached = 0
+
+active proctype cluster() {
+  byte node, other, reached;
+  d_step { /* Node 0 owns the slot, and node 1 follows. */
+    epochs = 1; reached = 31; other = 1; promised[0] = 1; owns[0] = 1; taken_over[0] = 1; taken_over[1] = 1;
+    register_set(); DONE
+  }
+end:
+  do
+  :: atomic {
+       epochs < EPOCHS -> select(node : 0 .. NODES - 1); select(reached : 7 .. 28);
+       d_step { if :: reached & BIT(node) && COUNT(reached) == 3 -> claim() :: else fi; DONE }
+     }
+  :: atomic { /* A node gets the owner's table, by a copy or by the changes. */
+       AN_OWNER; select(other : 0 .. NODES - 1);
+       d_step {
+         if :: promised[other] <= promised[node] -> promise(other, promised[node]); copy(other, node) :: else fi;
+         DONE
+       }
+     }
+  :: atomic {
+       AN_OWNER; select(other : 0 .. NODES - 1); select(reached : 1 .. 28);
+       d_step {
+         if
+         :: sets < SETS && other != node && reached & BIT(node) && COUNT(reached) / 2 == 1 && MAY_FOLLOW ->
+            register_set()
+         :: else
+         fi; DONE
+       }
+     }
+  :: atomic {
+       AN_OWNER;
+       d_step {
+         if
+         :: writes < WRITES && is_registered[node] -> writes++; table[node] = table[node] | writes << 2 * length[node]; length[node]++
+         :: else
+         fi; DONE
+       }
+     }
+  :: atomic { /* The owner acknowledges its table, or shows it, while the follower's word holds. */
+       AN_OWNER;
+       d_step {
+         if
+         :: is_registered[node] && promised[follower[node]] == promised[node] && HAS_TABLE_OF(follower[node], node) ->
+            assert(table[node] % (1 << 2 * acknowledged_length) == acknowledged);
+            acknowledged = table[node]; acknowledged_length = length[node]
+         :: else
+         fi; DONE
+       }
+     }
+  od
+}

@@ -1,0 +1,174 @@
+//! Values with `partition = "majority"`, in a cluster of five that is cut apart. Nodes notice a cut only when a test
+//! shows them another view.
+use super::locks::{holder, is_granted, key, lock, read, unlock};
+use super::*;
+use crate::ownership::MissingValues;
+
+/// Five nodes that hold a lock for "a", in the order in which they are to hold its slot.
+fn five() -> (Mesh, [Incarnation; 5]) {
+    let mut mesh = Mesh::new();
+    let all = [1, 2, 3, 4, 5].map(Incarnation);
+    mesh.cores
+        .extend(all[3..].iter().map(|node| (*node, Core::new(*node, SETTINGS, node.0 as u64))));
+    mesh.stable = Some(all.into());
+    mesh.see(&all);
+    mesh.run(2_000);
+    assert_eq!(is_granted(mesh.ask(all[0], lock("a"))), Ok(true));
+    let order: Vec<_> =
+        Placement::compute(&view(&all), SLOTS).preference(key().slot(SLOTS)).collect();
+    let rest = all.into_iter().filter(|node| !order.contains(node));
+    (mesh, order.iter().copied().chain(rest).collect::<Vec<_>>().try_into().expect("five nodes"))
+}
+
+/// The reply to a request, if it comes within this time.
+fn reply_within(mesh: &mut Mesh, node: Incarnation, ask: Ask, ms: u64) -> Option<Reply> {
+    let number = mesh.begin(node, alice(), ask);
+    mesh.run(ms);
+    mesh.replies.remove(&number)
+}
+
+/// Cuts some nodes off, and lets the rest go on without them for this long.
+fn go_on_without(mesh: &mut Mesh, away: &[Incarnation], ms: u64) {
+    mesh.cut = away.into();
+    let rest: Vec<_> = mesh.cores.keys().copied().filter(|node| !away.contains(node)).collect();
+    mesh.see(&rest);
+    mesh.run(ms);
+}
+
+fn heal(mesh: &mut Mesh) {
+    mesh.cut.clear();
+    mesh.see(&mesh.cores.keys().copied().collect::<Vec<_>>());
+    mesh.run(4_000);
+}
+
+fn missing(mesh: &Mesh) -> MissingValues {
+    let mut owners = mesh.cores.iter().filter(|(node, _)| !mesh.cut.contains(node));
+    let owner = owners.find(|(_, core)| core.ownership().owns(key().slot(SLOTS)));
+    owner.expect("an owner").1.status().missing_values
+}
+
+#[test]
+fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
+    let (mut mesh, [owner, follower, third, ..]) = five();
+    go_on_without(&mut mesh, &[owner, follower], 20_000);
+    assert_eq!(is_granted(mesh.ask(third, lock("b"))), Err(ErrorCode::NoReplica));
+    let MissingValues { waiting, nodes, .. } = missing(&mesh);
+    let names =
+        view(&[owner, follower]).members().iter().map(|it| it.id.name.clone()).collect::<Vec<_>>();
+    assert!(
+        waiting > 0 && waiting < u32::from(SLOTS) / 2 && nodes == names,
+        "{waiting} wait for {nodes:?}"
+    );
+    go_on_without(&mut mesh, &[owner], 4_000);
+    assert_eq!(holder(mesh.ask(third, read())), Some("a".into()));
+    assert_eq!(missing(&mesh), MissingValues::default());
+}
+
+#[test]
+fn an_operator_can_give_up_the_values_of_missing_replicas() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five();
+    go_on_without(&mut mesh, &[owner, follower], 2_000);
+    rest.into_iter().for_each(|node| mesh.tell(node, Event::GiveUpValues));
+    assert_eq!(is_granted(mesh.ask(rest[0], lock("b"))), Ok(true));
+    assert_eq!(missing(&mesh), MissingValues::default());
+    heal(&mut mesh);
+    assert_eq!(holder(mesh.ask(owner, read())), Some("b".into()));
+}
+
+#[test]
+fn by_default_a_slot_goes_on_without_its_replicas_and_says_so() {
+    let (mut mesh, [owner, follower, third, ..]) = five();
+    mesh.stable = None;
+    go_on_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(holder(mesh.ask(third, read())), None);
+    assert!(matches!(missing(&mesh), MissingValues { waiting: 0, abandoned: 1.., .. }));
+    heal(&mut mesh);
+    assert_eq!(holder(mesh.ask(third, read())), Some("a".into()));
+    assert!(
+        mesh.cores.values().all(|core| core.status().missing_values == MissingValues::default())
+    );
+}
+
+#[test]
+fn an_owner_in_the_minority_commits_nothing_with_a_follower_that_stands_in() {
+    let (mut mesh, [owner, _, spare, ..]) = five();
+    mesh.cut = vec![owner, spare];
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 4_000), None);
+}
+
+#[test]
+fn an_owner_in_the_majority_replaces_a_silent_follower_before_the_view_changes() {
+    let (mut mesh, [owner, follower, ..]) = five();
+    mesh.cut = vec![follower];
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 500).map(is_granted), Some(Ok(true)));
+    assert_eq!(holder(mesh.ask(owner, read())), None);
+}
+
+#[test]
+fn an_owner_in_the_minority_gets_no_lease_from_a_node_that_is_no_replica() {
+    let (mut mesh, [owner, _, witness, ..]) = five();
+    mesh.cut = vec![owner, witness];
+    assert_eq!(reply_within(&mut mesh, owner, read(), 1_000), None);
+}
+
+#[test]
+fn a_new_owner_changes_nothing_while_the_last_one_has_a_lease() {
+    let (mut mesh, [owner, heir, ..]) = five();
+    assert_eq!(holder(mesh.ask(owner, read())), Some("a".into()));
+    go_on_without(&mut mesh, &[owner], 20);
+    let unlocking = mesh.begin(heir, alice(), unlock());
+    for _ in 0..50 {
+        mesh.run(20);
+        let shows_lock = mesh.cores[&owner].value(&key(), Millis(mesh.now)).is_some();
+        assert!(!(shows_lock && mesh.replies.contains_key(&unlocking)), "a stale read");
+    }
+    assert_eq!(mesh.replies.remove(&unlocking).map(is_granted), Some(Ok(true)));
+}
+
+#[test]
+fn a_new_owner_shows_nothing_before_its_replicas_have_it() {
+    let (mut mesh, [owner, heir, ..]) = five();
+    mesh.lost = |frame| matches!(frame, PeerFrame::Pulled { .. });
+    go_on_without(&mut mesh, &[owner], 1_000);
+    assert_eq!(reply_within(&mut mesh, heir, read(), 1_000), None);
+}
+
+#[test]
+fn a_node_that_has_restarted_does_not_vouch_for_an_old_replica_set() {
+    let (mut mesh, [owner, follower, spare, fourth, fifth]) = five();
+    // The owner, the spare and one more node register a set without the follower.
+    mesh.cut = vec![follower, fifth];
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 1_000).map(is_granted), Some(Ok(true)));
+    mesh.cores.remove(&fourth);
+    let restarted = Incarnation(fourth.0 + RESTARTED);
+    mesh.cores.insert(restarted, Core::new(restarted, SETTINGS, 9));
+    go_on_without(&mut mesh, &[owner, spare], 8_000);
+    assert_eq!(mesh.ask(follower, read()), Reply::Failed(ErrorCode::NoReplica));
+}
+
+#[test]
+fn a_deleted_value_stays_deleted_however_long_a_replica_was_away() {
+    let (mut mesh, [owner, heir, ..]) = five();
+    go_on_without(&mut mesh, &[owner], 1_000);
+    assert_eq!(is_granted(mesh.ask(heir, unlock())), Ok(true));
+    mesh.now += 3_600_000;
+    mesh.run(2_000);
+    heal(&mut mesh);
+    assert_eq!(holder(mesh.ask(owner, read())), None);
+}
+
+#[test]
+fn nodes_forget_the_operations_of_a_gateway_that_is_gone() {
+    let (mut mesh, [owner, follower, .., gateway]) = five();
+    assert_eq!(is_granted(mesh.ask(gateway, unlock())), Ok(true));
+    let remembered = |mesh: &Mesh| {
+        let holdings =
+            [owner, follower].map(|node| mesh.cores[&node].ownership().holding(key().slot(SLOTS)));
+        holdings.map(|holding| holding.expect("values").applied().last(gateway) > 0)
+    };
+    mesh.kill(gateway);
+    mesh.run(10_000);
+    assert_eq!(remembered(&mesh), [true; 2], "its requests may still be on their way");
+    mesh.run(10_000);
+    assert_eq!(remembered(&mesh), [false; 2]);
+}

@@ -1,0 +1,207 @@
+//! Registers the replica sets of owned slots with all live nodes. A set counts once a majority has answered. Each answer
+//! is also a promise, so an owner that was replaced can't register anything.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::ownership::cluster::ranges::{ranges, ranges_by_term};
+use crate::ownership::owner::Ownership;
+use crate::ownership::slot::host::SlotHost;
+use crate::ownership::slot::out::Out;
+use crate::ownership::slot::values::OwnedValues;
+use crate::protocol::ids::{Epoch, Incarnation, Slot};
+use crate::protocol::peer::{
+    KnownReplicaSet, Lane, PeerFrame, RangeTerm, Registration, ReplicaSet, SlotEpoch,
+};
+use crate::protocol::time::Millis;
+
+/// Pause before an unanswered `Register` is sent again.
+const REGISTER_AGAIN_MS: u64 = 250;
+
+/// How far another node has registered this node's batches.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    registered: u64,
+    /// When the frame was sent that it has yet to answer. A node gets one at a time.
+    sent: Option<Millis>,
+}
+
+/// The progress of each live node.
+#[derive(Debug, Default)]
+pub(crate) struct Registrations {
+    nodes: BTreeMap<Incarnation, Progress>,
+    /// Whether all owned slots were reviewed since the registry became active.
+    has_begun: bool,
+}
+
+impl Registrations {
+    /// Whether a node has registered a batch.
+    pub(crate) fn has(&self, node: Incarnation, batch: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|progress| progress.registered >= batch)
+    }
+}
+
+/// Groups slots, given in order, by their replica sets, and by something else.
+fn grouped<K: Ord + Copy>(
+    slots: impl Iterator<Item = (Slot, Arc<ReplicaSet>, K)>,
+) -> impl Iterator<Item = (Arc<ReplicaSet>, K, Vec<Slot>)> {
+    let mut groups = BTreeMap::new();
+    for (slot, set, other) in slots {
+        let replicas: Vec<Incarnation> = set.replicas.iter().map(|it| it.incarnation).collect();
+        let key = (set.epoch, set.number, replicas, other);
+        groups.entry(key).or_insert_with(|| (set, other, Vec::new())).2.push(slot);
+    }
+    groups.into_values()
+}
+
+// The owner's side.
+impl Ownership {
+    /// Reviews the slots whose replicas may have changed, and sends the sets that are new. Call this after each event.
+    pub(crate) fn review_replicas(&mut self, now: Millis, out: &mut Out) {
+        if self.node.registry.is_active()
+            && !std::mem::replace(&mut self.registrations.has_begun, true)
+        {
+            self.node.agenda.unreviewed.extend(self.slots.all_owned().map(|slot| slot.id));
+        }
+        while !self.node.agenda.unreviewed.is_empty() {
+            for slot in std::mem::take(&mut self.node.agenda.unreviewed) {
+                let cx = &mut self.node.context(now, out);
+                self.slots.owned(slot).iter_mut().for_each(|owned| OwnedValues(owned).review(cx));
+            }
+            if self.node.registry.close_batch() {
+                self.send_batches(now, out);
+                self.count_registrations();
+            }
+        }
+    }
+
+    /// Adapts to a new outlook.
+    pub(crate) fn renew_registrations(&mut self, had_older_nodes: bool) {
+        let SlotHost { outlook, registry, agenda, .. } = &mut self.node;
+        self.registrations.nodes.retain(|node, _| outlook.lives(*node));
+        if outlook.has_older_nodes {
+            registry.clear();
+            self.registrations.has_begun = false;
+        }
+        if registry.is_active() || outlook.has_older_nodes != had_older_nodes {
+            agenda.unreviewed.extend(self.slots.all_owned().map(|slot| slot.id));
+        }
+        self.count_registrations();
+    }
+
+    /// Sends each live node the batches that it lacks, unless it has yet to answer.
+    pub(crate) fn send_batches(&mut self, now: Millis, out: &mut Out) {
+        let SlotHost { me, outlook, registry, .. } = &self.node;
+        if registry.batches.is_empty() {
+            return;
+        }
+        let mut lacking: BTreeMap<u64, Vec<Incarnation>> = BTreeMap::new();
+        for node in outlook.live.iter().filter(|node| *node != me) {
+            let progress = self.registrations.nodes.entry(*node).or_default();
+            let is_due = progress.sent.is_none_or(|at| now.since(at) >= REGISTER_AGAIN_MS);
+            if progress.registered < registry.closed && is_due {
+                progress.sent = Some(now);
+                lacking.entry(progress.registered).or_default().push(*node);
+            }
+        }
+        for (registered, nodes) in lacking {
+            let frame =
+                PeerFrame::Register { number: registry.closed, sets: self.sets_after(registered) };
+            out.send_all(&nodes, Lane::Data, frame);
+        }
+    }
+
+    /// The sets of owned slots in the batches after this one.
+    fn sets_after(&self, batch: u64) -> Vec<Registration> {
+        let registry = &self.node.registry;
+        let later =
+            registry.batches.iter().filter(|(slot, of)| **of > batch && self.slots.owns(**slot));
+        let sets =
+            later.filter_map(|(slot, _)| Some((*slot, registry.get(*slot)?.set.clone(), ())));
+        let with_term = |slot: Slot| (slot, self.slots.promised(slot).term);
+        let registration = |(set, (), slots): (_, _, Vec<Slot>)| Registration {
+            set,
+            slots: ranges_by_term(slots.into_iter().map(with_term)),
+        };
+        grouped(sets).map(registration).collect()
+    }
+
+    /// Notes that a node has registered all batches up to `number`, except for the slots that this node has lost.
+    pub(crate) fn handle_registered(
+        &mut self,
+        from: Incarnation,
+        (number, rejected): (u64, &[SlotEpoch]),
+        now: Millis,
+        out: &mut Out,
+    ) {
+        self.handle_fenced(rejected, now, out);
+        let progress = self.registrations.nodes.get_mut(&from);
+        let is_news =
+            |it: &&mut Progress| it.registered < number && number <= self.node.registry.closed;
+        if let Some(progress) = progress.filter(is_news) {
+            *progress = Progress { registered: number, sent: None };
+            self.count_registrations();
+            self.send_batches(now, out);
+        }
+    }
+
+    /// Finds the last batch that a majority has registered, and has the slots reviewed that have waited for it.
+    fn count_registrations(&mut self) {
+        let SlotHost { me, outlook, registry, agenda, .. } = &mut self.node;
+        let (before, registrations) = (registry.registered, &self.registrations);
+        let answered = registrations.nodes.values().map(|progress| progress.registered);
+        let has_majority = |batch: &u64| {
+            outlook.is_majority(|node| node == *me || registrations.has(node, *batch))
+        };
+        let batches = answered.chain([registry.closed]).filter(|batch| *batch > before);
+        if let Some(registered) = batches.filter(has_majority).max() {
+            registry.registered = registered;
+            let newly =
+                registry.batches.iter().filter(|(_, of)| (before + 1..=registered).contains(of));
+            agenda.unreviewed.extend(newly.map(|(slot, _)| *slot));
+        }
+    }
+}
+
+// The side of all other nodes.
+impl Ownership {
+    /// Remembers the replica sets of an owner, unless their slots are promised to a later one.
+    pub(crate) fn handle_register(
+        &mut self,
+        owner: Incarnation,
+        (number, sets): (u64, &[Registration]),
+        now: Millis,
+        out: &mut Out,
+    ) {
+        let mut rejected = Vec::new();
+        for Registration { set, slots } in sets {
+            for RangeTerm { slots, term } in slots.iter().copied() {
+                let epoch = Epoch { term, owner };
+                for slot in slots.iter() {
+                    match self.promise_to(slot, epoch, now) {
+                        Some(higher) => rejected.push(SlotEpoch { slot, epoch: higher }),
+                        None => self.node.registry.learn(slot, set, set.epoch == epoch),
+                    }
+                }
+            }
+        }
+        out.send(owner, Lane::Control, PeerFrame::Registered { number, rejected });
+    }
+
+    /// The sets that this node knows for the slots of a claim.
+    pub(crate) fn known_sets(&self, claimed: &[RangeTerm], now: Millis) -> Vec<KnownReplicaSet> {
+        let registry = &self.node.registry;
+        if !registry.is_active() {
+            return Vec::new();
+        }
+        let slots = claimed.iter().flat_map(|range| range.slots.iter());
+        let sets = slots.filter_map(|slot| {
+            registry.get(slot).map(|known| (slot, known.set.clone(), known.is_first_hand))
+        });
+        let known = |(set, is_first_hand, mut slots): (Arc<ReplicaSet>, _, Vec<Slot>)| {
+            slots.sort_unstable();
+            let leased_ms = self.leases.given_ms(set.epoch.owner, now);
+            KnownReplicaSet { set, slots: ranges(slots), is_first_hand, leased_ms }
+        };
+        grouped(sets).map(known).collect()
+    }
+}

@@ -1,0 +1,131 @@
+//! The changes of a slot's owner, as it and its followers apply them. A table takes a change only right after the one
+//! before it. So each table is a state that an owner has had, with each transaction whole or not at all.
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::ValueTable;
+use crate::protocol::ids::Epoch;
+use crate::protocol::peer::{ChangeLink, HistoryOrigin, ValuesCopy};
+use crate::protocol::time::Millis;
+use crate::protocol::user::Stamp;
+
+/// Most bytes of changes that wait for a copy. Above it, the oldest are dropped: the copy most likely has them.
+const EARLY_BYTES_MAX: usize = 32 << 20;
+
+/// Changes that came before the table that they continue.
+#[derive(Clone, Debug, Default)]
+pub(super) struct EarlyChanges {
+    changes: VecDeque<(Arc<ValuesCopy>, u64, ChangeLink)>,
+    bytes: usize,
+}
+
+impl EarlyChanges {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn push(&mut self, change: &Arc<ValuesCopy>, lowest: u64, link: ChangeLink) {
+        if self.changes.back().is_some_and(|(last, ..)| last.epoch != change.epoch) {
+            *self = Self::default();
+        }
+        self.bytes += change.bytes();
+        self.changes.push_back((change.clone(), lowest, link));
+        while self.bytes > EARLY_BYTES_MAX && self.changes.len() > 1 {
+            self.bytes -= self.changes.pop_front().map_or(0, |(oldest, ..)| oldest.bytes());
+        }
+    }
+}
+
+impl ValueTable {
+    /// Lets the owner of `epoch` take over the table, if it is the one that the owner has: that with the fingerprint
+    /// `base`. An owner that has none begins a history, and any table can continue with that.
+    pub fn take_over(&mut self, epoch: Epoch, base: u64, now: Millis) {
+        let is_taken = self.history.is_some() && epoch <= self.epoch;
+        if is_taken || base != 0 && base != self.fingerprint() {
+            return;
+        }
+        let is_new = base == 0 || self.history.is_none();
+        let has_other_keys = self.history.is_none() && base != self.keys_fingerprint;
+        let history = self.history.get_or_insert_default();
+        if has_other_keys {
+            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
+        }
+        if is_new {
+            history.add_origin(HistoryOrigin::of(epoch));
+        }
+        (self.epoch, self.touched, self.early) = (epoch.max(self.epoch), now, None);
+    }
+
+    /// Whether the owner of an epoch has taken the table over.
+    pub fn is_taken_over_in(&self, epoch: Epoch) -> bool {
+        self.history.is_some() && self.epoch == epoch
+    }
+
+    /// The link of the change that its owner logs at `index`; `None` if the table has no history.
+    pub fn next_link(&self, index: u64) -> Option<ChangeLink> {
+        Some(ChangeLink { follows: self.history.as_ref()?.last(self.epoch), index })
+    }
+
+    /// Applies a change. The gateways of its operations wait for none below `lowest`. A change without a `link` is made
+    /// while the cluster has nodes of version 4, and ends the history.
+    pub fn apply(
+        &mut self,
+        change: &Arc<ValuesCopy>,
+        lowest: u64,
+        link: Option<ChangeLink>,
+        now: Millis,
+    ) {
+        let Some(link) = link else {
+            self.drop_history();
+            return self.merge_by_stamps(change, lowest, now);
+        };
+        let last = self.history.as_ref().map(|history| history.last(change.epoch));
+        match &mut self.history {
+            Some(history) if change.epoch == self.epoch && last == Some(link.follows) => {
+                history.add(Stamp { epoch: change.epoch, index: link.index });
+                self.merge_by_stamps(change, lowest, now);
+            }
+            Some(_) if change.epoch < self.epoch || last >= Some(link.index) => {}
+            _ => {
+                self.touched = now;
+                self.early.get_or_insert_default().push(change, lowest, link);
+            }
+        }
+    }
+
+    pub(super) fn apply_early(&mut self, early: Option<Box<EarlyChanges>>, now: Millis) {
+        for (change, lowest, link) in early.into_iter().flat_map(|early| early.changes) {
+            self.apply(&change, lowest, Some(link), now);
+        }
+    }
+
+    /// Whether changes have come that don't continue the table.
+    pub fn has_early_changes(&self) -> bool {
+        self.early.is_some()
+    }
+
+    /// From now on, the table is merged by stamps alone, as nodes of version 4 do it.
+    pub fn drop_history(&mut self) {
+        (self.history, self.early) = (None, None);
+    }
+
+    /// Notes that the changes up to a stamp are committed, if the table has them.
+    pub fn commit(&mut self, stamp: Stamp) {
+        let has_it = |last| stamp.epoch == self.epoch && stamp.index <= last;
+        if self.history.as_ref().is_none_or(|history| has_it(history.last(stamp.epoch))) {
+            self.committed = self.committed.max(stamp);
+        }
+    }
+
+    /// Notes that the owner's log has no uncommitted change. That says nothing about a table that it has only taken over.
+    pub fn commit_all(&mut self) {
+        let epoch = self.epoch;
+        let last = match &self.history {
+            Some(history) => {
+                Some(Stamp { epoch, index: history.last(epoch) }).filter(|it| it.index > 0)
+            }
+            None => self.live.values().chain(self.gone.values()).map(|last| last.stamp).max(),
+        };
+        last.into_iter().for_each(|last| self.commit(last));
+    }
+}

@@ -1,0 +1,146 @@
+//! The history of a table of values says which changes the table has: a version vector with an entry for each epoch. A
+//! key that a table lacks, although its history has the key's change, was deleted. So no tombstone has to wait for a node
+//! that is away.
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::protocol::ids::Epoch;
+use crate::protocol::peer::{EpochChanges, HistoryOrigin, ValueHistory};
+use crate::protocol::user::Stamp;
+
+/// Epochs that a history names. Of earlier ones, it claims to have all changes. So if a slot changes its owner more often
+/// in one part of a partition, what the other part has committed in such an epoch is dropped.
+pub const HISTORY_EPOCHS_MAX: usize = 16;
+/// Origins that a history names. It gains one when it is merged with a table that began elsewhere.
+pub const HISTORY_ORIGINS_MAX: usize = 16;
+
+/// The term, and half of the owner's incarnation: each slot has many of these.
+fn short(epoch: Epoch) -> (u64, u64) {
+    (epoch.term, (epoch.owner.0 >> 64) as u64 ^ epoch.owner.0 as u64)
+}
+
+impl EpochChanges {
+    fn epoch(&self) -> (u64, u64) {
+        (self.term, self.owner)
+    }
+}
+
+impl HistoryOrigin {
+    /// The origin of a table that an owner begins. The keys that the table has by then are from earlier terms, or
+    /// from earlier changes of this one.
+    pub(super) fn of(epoch: Epoch) -> Self {
+        let (term, owner) = short(epoch);
+        Self { id: owner ^ term.rotate_left(32), horizon: term }
+    }
+
+    /// The origin of keys that came from a table without a history, by that table's fingerprint.
+    pub(super) fn unknown(fingerprint: u64) -> Self {
+        Self { id: fingerprint, horizon: 0 }
+    }
+}
+
+// Reading.
+impl ValueHistory {
+    /// The index of the last change of an epoch; 0 = none.
+    pub(super) fn last(&self, epoch: Epoch) -> u64 {
+        self.last_of(short(epoch))
+    }
+
+    fn last_of(&self, epoch: (u64, u64)) -> u64 {
+        self.epochs.iter().rev().find(|it| it.epoch() == epoch).map_or(0, |it| it.last)
+    }
+
+    /// This history has all changes of `other` from before this term. Terms of histories that share no origin say
+    /// nothing about each other.
+    pub(super) fn horizon_for(&self, other: &Self) -> u64 {
+        let shared = self.origins.iter().filter(|origin| other.has_origin(origin.id));
+        shared.map(|origin| origin.horizon).max().unwrap_or(0)
+    }
+
+    pub(super) fn has_origin(&self, id: u64) -> bool {
+        self.origins.iter().any(|origin| origin.id == id)
+    }
+
+    /// Whether it has a change of a table for which it has this `horizon`.
+    pub(super) fn has(&self, stamp: Stamp, horizon: u64) -> bool {
+        stamp.epoch.term < horizon || stamp.index <= self.last(stamp.epoch)
+    }
+
+    /// Whether it has all changes of another history.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.covers_each(other, |changes| changes.last)
+    }
+
+    /// Whether it has the changes of another history that are committed: those up to a stamp.
+    pub(super) fn covers_committed(&self, other: &Self, committed: Stamp) -> bool {
+        self.covers_each(other, |changes| match changes.epoch() == short(committed.epoch) {
+            true => changes.last.min(committed.index),
+            false if changes.term <= committed.epoch.term => changes.last,
+            false => 0,
+        })
+    }
+
+    fn covers_each(&self, other: &Self, needed: impl Fn(&EpochChanges) -> u64) -> bool {
+        let horizon = self.horizon_for(other);
+        let has = |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it.epoch());
+        // The other history no longer names the changes before its horizon, so they can't be compared one by one.
+        let reaches = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
+        other.origins.iter().all(|origin| self.has_origin(origin.id))
+            && other.horizon_for(self) <= reaches
+            && other.epochs.iter().all(has)
+    }
+
+    /// The same on all nodes whose table has this history, and was last taken over in `epoch`.
+    pub(super) fn fingerprint(&self, epoch: Epoch) -> u64 {
+        let mut hash = Xxh3::new();
+        let origins = self.origins.iter().flat_map(|it| [it.id, it.horizon]);
+        let epochs = self.epochs.iter().flat_map(|it| [it.term, it.owner, it.last]);
+        let (term, owner) = short(epoch);
+        origins.chain(epochs).chain([term, owner]).for_each(|it| hash.update(&it.to_le_bytes()));
+        hash.digest()
+    }
+
+    /// Roughly the bytes of its lists.
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&self.origins[..]) + size_of_val(&self.epochs[..])
+    }
+}
+
+// Changes.
+impl ValueHistory {
+    /// Adds a change, with all earlier ones of its epoch.
+    pub(super) fn add(&mut self, Stamp { epoch, index }: Stamp) {
+        let (term, owner) = short(epoch);
+        self.add_changes(EpochChanges { term, owner, last: index });
+    }
+
+    fn add_changes(&mut self, changes: EpochChanges) {
+        match self.epochs.binary_search_by_key(&changes.epoch(), EpochChanges::epoch) {
+            Ok(at) => self.epochs[at].last = changes.last.max(self.epochs[at].last),
+            Err(at) => {
+                self.epochs.reserve_exact(1);
+                self.epochs.insert(at, changes);
+            }
+        }
+        if self.epochs.len() > HISTORY_EPOCHS_MAX {
+            let horizon = self.epochs.remove(0).term + 1;
+            self.origins.iter_mut().for_each(|it| it.horizon = it.horizon.max(horizon));
+        }
+    }
+
+    pub(super) fn add_origin(&mut self, origin: HistoryOrigin) {
+        match self.origins.binary_search_by_key(&origin.id, |it| it.id) {
+            Ok(at) => self.origins[at].horizon = origin.horizon.max(self.origins[at].horizon),
+            Err(at) => {
+                self.origins.reserve_exact(1);
+                self.origins.insert(at, origin);
+                self.origins.truncate(HISTORY_ORIGINS_MAX);
+            }
+        }
+    }
+
+    /// Adds all changes of another history.
+    pub(super) fn add_all(&mut self, other: &Self) {
+        other.origins.iter().for_each(|origin| self.add_origin(*origin));
+        other.epochs.iter().for_each(|changes| self.add_changes(*changes));
+    }
+}

@@ -1,0 +1,86 @@
+//! Merges two tables of one slot. Usually one of them wins, and the other one goes, with all that its owner never
+//! committed. Only tables that each have committed changes of their own are merged key by key: both parts of a
+//! partition have served, or the slot began empty while its replicas were missing.
+use super::{LastChange, ValueTable};
+use crate::mutant::{Rule, without};
+use crate::protocol::peer::{HistoryOrigin, TableVersion, ValueHistory, ValuesCopy};
+use crate::protocol::time::Millis;
+use crate::protocol::value::ValueKey;
+
+impl ValueTable {
+    /// Takes in the whole table of another node.
+    pub fn merge_table(&mut self, copy: &ValuesCopy, version: TableVersion, now: Millis) {
+        let TableVersion { history, committed } = version;
+        let mut other = Self::default();
+        other.merge_by_stamps(copy, 0, now);
+        (other.history, other.committed) = (Some(history), committed);
+        let early = std::mem::take(&mut self.early);
+        if self.replaces(&other) {
+            self.adopt_commits(&other);
+        } else if other.replaces(self) {
+            other.adopt_commits(self);
+            *self = other;
+        } else {
+            self.unite(other, now);
+        }
+        self.touched = now;
+        self.apply_early(early, now);
+    }
+
+    /// Takes in a part of a table that has no history: that of a node of version 4, or of its disk.
+    pub fn merge_part(&mut self, copy: &ValuesCopy, now: Millis) {
+        let before = self.keys_fingerprint;
+        self.merge_by_stamps(copy, 0, now);
+        if let Some(history) = self.history.as_mut().filter(|_| self.keys_fingerprint != before) {
+            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
+        }
+    }
+
+    /// Whether nothing of another table counts beside this one.
+    fn replaces(&self, other: &Self) -> bool {
+        let Some(history) = &self.history else { return false };
+        let Some(theirs) = &other.history else { return other.is_empty() };
+        // The owner of a later epoch has gone on without the changes that it didn't find.
+        let is_later = self.epoch > other.epoch && !without(Rule::LaterHistoryWins);
+        self.epoch >= other.epoch && history.covers(theirs)
+            || is_later && history.covers_committed(theirs, other.committed)
+    }
+
+    /// Notes what a table that this one replaces knows to be committed.
+    fn adopt_commits(&mut self, other: &Self) {
+        self.committed = self.committed.max(other.committed);
+    }
+
+    /// Merges key by key. Of two changes of a key, the later one stands.
+    fn unite(&mut self, mut other: Self, now: Millis) {
+        if self.history.is_some() {
+            let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
+            ours.iter().for_each(|key| self.remove(key));
+            theirs.iter().for_each(|key| other.remove(key));
+        }
+        let mut history = other.history.take().unwrap_or_default();
+        match &self.history {
+            Some(ours) => history.add_all(ours),
+            None if [0, other.keys_fingerprint].contains(&self.keys_fingerprint) => {}
+            None => history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint)),
+        }
+        let (values, replies) = (other.copies(now).collect(), other.replies.copies(now).collect());
+        self.merge_by_stamps(&ValuesCopy { epoch: other.epoch, values, replies }, 0, now);
+        self.history = Some(history);
+        self.adopt_commits(&other);
+    }
+
+    /// The keys that another table lacks although it has had their last changes.
+    fn deleted_by(&self, other: &Self) -> Vec<ValueKey> {
+        let Some((ours, theirs)) = self.history.as_ref().zip(other.history.as_ref()) else {
+            return Vec::new();
+        };
+        let horizon = ValueHistory::horizon_for(theirs, ours);
+        let is_deleted = |(key, last): &(&ValueKey, &LastChange)| {
+            other.last(key).is_none()
+                && theirs.has(last.stamp, horizon)
+                && !without(Rule::HistoryShowsDeletions)
+        };
+        self.live.iter().chain(&self.gone).filter(is_deleted).map(|(key, _)| key.clone()).collect()
+    }
+}

@@ -1,0 +1,103 @@
+//! The latest replica set that this node knows for each slot, and which of its own sets a majority has registered.
+//! `across/registration.rs` exchanges them with other nodes. A cluster that never had a request about values has none.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::protocol::ids::{Epoch, NodeId, Slot};
+use crate::protocol::peer::ReplicaSet;
+
+/// A replica set as this node has learned it.
+#[derive(Clone, Debug)]
+pub(crate) struct LearnedSet {
+    pub(crate) set: Arc<ReplicaSet>,
+    /// Whether it came from the owner that chose it.
+    pub(crate) is_first_hand: bool,
+}
+
+/// The replica sets that one node knows.
+#[derive(Debug, Default)]
+pub(crate) struct Registry {
+    /// By slot.
+    sets: Vec<Option<LearnedSet>>,
+    /// Whether this node registers the sets of the slots that it owns.
+    is_active: bool,
+    /// For owned slots, the number of the batch in which others are sent the set.
+    pub(crate) batches: BTreeMap<Slot, u64>,
+    /// The number of the last batch that is closed.
+    pub(crate) closed: u64,
+    /// A majority has registered all batches up to this one.
+    pub(crate) registered: u64,
+    /// Whether the next batch has anything.
+    has_news: bool,
+    /// The sets that this node has chosen for the next batch. Slots with the same replicas share one.
+    chosen: Vec<Arc<ReplicaSet>>,
+}
+
+impl Registry {
+    pub(crate) fn get(&self, slot: Slot) -> Option<&LearnedSet> {
+        self.sets.get(slot.index())?.as_ref()
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Notes that the cluster works with values.
+    pub(crate) fn activate(&mut self) {
+        self.is_active = true;
+    }
+
+    /// Notes a set, unless a later one is known.
+    pub(crate) fn learn(&mut self, slot: Slot, set: &Arc<ReplicaSet>, is_first_hand: bool) {
+        self.activate();
+        self.sets.resize(self.sets.len().max(slot.index() + 1), None);
+        match &mut self.sets[slot.index()] {
+            Some(known) if !set.is_after(&known.set) => {
+                known.is_first_hand |= is_first_hand && known.set == *set;
+            }
+            known => *known = Some(LearnedSet { set: set.clone(), is_first_hand }),
+        }
+    }
+
+    /// Makes a new set for an owned slot, which other nodes are sent with the next batch.
+    pub(crate) fn choose(
+        &mut self,
+        slot: Slot,
+        epoch: Epoch,
+        replicas: Vec<NodeId>,
+    ) -> Arc<ReplicaSet> {
+        let set = ReplicaSet { epoch, number: self.closed + 1, replicas };
+        let shared = self.chosen.iter().find(|chosen| ***chosen == set).cloned();
+        let set = shared.unwrap_or_else(|| {
+            let set = Arc::new(set);
+            self.chosen.push(set.clone());
+            set
+        });
+        // It may replace a set of the same batch, which nobody has seen.
+        self.sets.get_mut(slot.index()).into_iter().for_each(|known| *known = None);
+        self.learn(slot, &set, true);
+        self.publish(slot);
+        set
+    }
+
+    /// Has other nodes sent the set of an owned slot with the next batch.
+    pub(crate) fn publish(&mut self, slot: Slot) {
+        self.batches.insert(slot, self.closed + 1);
+        self.has_news = true;
+    }
+
+    /// Closes the next batch, if it has anything. Returns whether it did so.
+    pub(crate) fn close_batch(&mut self) -> bool {
+        let has_news = std::mem::take(&mut self.has_news);
+        if has_news {
+            self.closed += 1;
+            self.chosen.clear();
+        }
+        has_news
+    }
+
+    /// Forgets all sets, because owners of version 4 commit on any nodes.
+    pub(crate) fn clear(&mut self) {
+        *self = Self { closed: self.closed, registered: self.registered, ..Self::default() };
+    }
+}

@@ -1,0 +1,213 @@
+//! Gets an owned slot ready to serve its values, in this order:
+//!
+//! 1. The claim finds the latest values (`across/claim/values.rs`).
+//! 2. The owner takes them over under its epoch.
+//! 3. It chooses a replica set among the followers that have a whole copy, and registers it with a majority.
+//!
+//! From then on, a change of values is committed when all of these replicas hold it. If one fails, requests wait until
+//! another follower has a copy and a new set is registered.
+use std::sync::Arc;
+
+use super::OwnedValues;
+use crate::mutant::{Rule, without};
+use crate::ownership::slot::host::{SlotContext, SlotHost};
+use crate::ownership::slot::log::Follower;
+use crate::ownership::slot::owned::Owned;
+use crate::ownership::slot::replication::SILENT_FOLLOWER_MS;
+use crate::protocol::ids::{Incarnation, NodeId};
+use crate::protocol::peer::{Change, ReplicaSet};
+use crate::protocol::time::Millis;
+use crate::protocol::user::Stamp;
+
+/// Where an owner has the slot's values from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum ValueSource {
+    /// The latest ones may be with missing nodes.
+    #[default]
+    Missing,
+    /// From any nodes, because no replica set is known.
+    Unregistered,
+    /// From a replica of the last set. The owner of that set may show its values for a moment longer.
+    Replica { leased_until: Millis },
+}
+
+/// An owner's notes on the values of a slot.
+#[derive(Debug, Default)]
+pub(crate) struct ValueNotes {
+    pub(crate) source: ValueSource,
+    /// The index of the change by which this owner took the values over; 0 = it hasn't.
+    pub(crate) taken_over: u64,
+    /// The set that this owner has chosen last.
+    pub(crate) set: Option<Arc<ReplicaSet>>,
+    /// When the last confirmation was asked for that counts for this set.
+    pub(crate) confirmed: Option<Millis>,
+}
+
+impl Owned {
+    /// Whether missing nodes may hold later values. The owner then refuses all requests about values.
+    pub(crate) fn may_lack_values(&self, now: Millis) -> bool {
+        match self.values.source {
+            ValueSource::Missing => true,
+            ValueSource::Unregistered => {
+                self.may_lack_data(now) && !without(Rule::NoValuesWhileLacking)
+            }
+            ValueSource::Replica { .. } => false,
+        }
+    }
+
+    /// Whether requests about values can run now.
+    pub(crate) fn has_replicas(&self, node: &SlotHost) -> bool {
+        match node.outlook.has_older_nodes {
+            true => self.is_settled(),
+            false => self.replicated(node).is_some(),
+        }
+    }
+
+    /// The index up to which all replicas hold the log. `None` unless a majority has registered the set, and each
+    /// replica has the values that this owner took over.
+    pub(crate) fn replicated(&self, node: &SlotHost) -> Option<u64> {
+        let set = self.values.set.as_deref()?;
+        let is_registered = set.number <= node.registry.registered || without(Rule::RegisterFirst);
+        if !is_registered || set.replicas.len() < node.outlook.required() {
+            return None;
+        }
+        let Some(log) = self.log.as_deref() else { return Some(0) };
+        let mut followers = set.replicas.iter().filter(|replica| replica.incarnation != node.me);
+        followers.try_fold(log.stored(), |held, replica| {
+            let follower =
+                log.followers.get(&replica.incarnation).filter(|it| self.has_values(it))?;
+            Some(held.min(follower.acked))
+        })
+    }
+
+    fn has_values(&self, follower: &Follower) -> bool {
+        follower.is_whole() && follower.acked >= self.values.taken_over
+            || without(Rule::TakeOverFirst)
+    }
+}
+
+impl OwnedValues<'_, '_> {
+    /// Whether the slot has values, or has had some.
+    pub(crate) fn has_any(&self) -> bool {
+        !self.table().is_empty()
+    }
+
+    /// Takes the next step towards serving the values. Call this whenever that may have become possible.
+    pub(crate) fn review(&mut self, cx: &mut SlotContext<'_>) {
+        let slot = self.0.id;
+        cx.node.agenda.unready.remove(&slot);
+        if cx.node.outlook.has_older_nodes {
+            self.give_way_to_older_nodes(cx);
+        } else if self.0.notes.values.source == ValueSource::Missing
+            || cx.node.outlook.required() == 0
+        {
+            return;
+        } else {
+            if self.has_any() {
+                cx.node.registry.activate();
+                self.take_over(cx);
+            }
+            if !cx.node.registry.is_active() {
+                return;
+            }
+            if !self.choose_replicas(cx) || !self.0.notes.has_replicas(cx.node) {
+                cx.node.agenda.unready.insert(slot);
+                self.hurry_copies(cx);
+            }
+        }
+        if self.0.notes.has_replicas(cx.node) {
+            self.commit_taken_over();
+            self.0.try_commit(cx);
+            self.0.serve_parked(cx);
+        }
+    }
+
+    /// Begins or continues the history of the values under this owner's epoch, unless it has done so.
+    pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
+        let (epoch, _) = self.0.notes.peek_index(self.0.epoch);
+        if self.table().is_taken_over_in(epoch) {
+            return;
+        }
+        let base = self.table().fingerprint();
+        self.0.hold(&mut cx.node.held);
+        self.0.notes.values.taken_over =
+            self.0.make(Change::TakeOverValues { epoch, base }, None, cx);
+        // A follower with other values can't continue them. It finds that out when it is asked for a copy.
+        let log = self.0.log_mut().filter(|log| base != 0 && log.has_asked_followers());
+        if let Some(log) = log {
+            log.ask_followers_again();
+            cx.node.agenda.unfollowed.insert(self.0.id);
+        }
+    }
+
+    /// Notes that the values of earlier owners are committed, now that all replicas have them.
+    fn commit_taken_over(&mut self) {
+        let (epoch, _) = self.0.notes.peek_index(self.0.epoch);
+        let table = self.0.holding_mut().and_then(|holding| holding.values.existing());
+        table.into_iter().for_each(|table| table.commit(Stamp { epoch, index: 0 }));
+    }
+
+    /// Keeps the replica set while all of its nodes can do their part, and otherwise chooses a new one. Returns false if
+    /// there are too few followers for that.
+    fn choose_replicas(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        let (notes, SlotHost { me, outlook, registry, .. }) = (&*self.0.notes, &mut *cx.node);
+        if matches!(notes.values.source, ValueSource::Replica { leased_until } if cx.now < leased_until)
+        {
+            return false;
+        }
+        let targets = outlook.targets(*me, self.0.id);
+        let committed = Some(self.table().committed()).filter(|it| it.epoch == self.0.epoch);
+        let is_able = |node: &Incarnation| match notes.log.as_deref() {
+            _ if node == me => true,
+            None => targets.contains(node),
+            Some(log) => log.followers.get(node).is_some_and(|follower| {
+                notes.has_values(follower)
+                    && committed.is_none_or(|committed| follower.acked >= committed.index)
+                    && follower.silent_ms(cx.now) < SILENT_FOLLOWER_MS
+            }),
+        };
+        let required = outlook.required();
+        let stays = |set: &ReplicaSet| {
+            set.replicas.len() == required && set.replicas.iter().all(|it| is_able(&it.incarnation))
+        };
+        if notes.values.set.as_deref().is_some_and(stays) {
+            return true;
+        }
+        let followers = notes.log.iter().flat_map(|log| log.followers.keys());
+        let others = followers.filter(|node| !targets.contains(node));
+        let able = [&*me].into_iter().chain(&targets).chain(others).filter(|node| is_able(node));
+        let named = able.filter_map(|node| {
+            Some(NodeId { name: outlook.names.get(node)?.clone(), incarnation: *node })
+        });
+        let replicas: Vec<NodeId> = named.take(required).collect();
+        if replicas.len() < required {
+            return false;
+        }
+        self.0.notes.lease.give_up();
+        let notes = &mut self.0.notes.values;
+        (notes.set, notes.confirmed) =
+            (Some(registry.choose(self.0.id, self.0.epoch, replicas)), None);
+        true
+    }
+
+    /// If requests wait for followers, has these pull their copies of this slot first.
+    fn hurry_copies(&mut self, cx: &mut SlotContext<'_>) {
+        let (slot, required) = (self.0.id, cx.node.outlook.required());
+        let is_awaited = cx.node.parked.waits(slot);
+        let log = self.0.log_mut().filter(|log| is_awaited || log.first_of_values(0).is_some());
+        if log.is_some_and(|log| log.hurry_followers(required, cx.now)) {
+            cx.node.agenda.unfollowed.insert(slot);
+            cx.node.agenda.is_urgent = true;
+        }
+    }
+
+    /// Nodes of version 4 know neither histories nor replica sets.
+    fn give_way_to_older_nodes(&mut self, cx: &mut SlotContext<'_>) {
+        let notes = &mut self.0.notes.values;
+        *notes = ValueNotes { source: ValueSource::Unregistered, ..ValueNotes::default() };
+        if self.table().has_history() {
+            self.0.hold(&mut cx.node.held).values.drop_history();
+            self.log_taken_over(cx);
+        }
+    }
+}

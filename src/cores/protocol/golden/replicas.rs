@@ -1,0 +1,59 @@
+//! Samples of what version 5 adds: the history of values, and their replica sets.
+use super::*;
+
+fn set() -> Arc<ReplicaSet> {
+    let replica = NodeId { name: "n1".parse().expect("a name"), incarnation: NODE };
+    Arc::new(ReplicaSet { epoch: EPOCH, number: 3, replicas: vec![replica] })
+}
+
+fn table(part: TablePart) -> PeerFrame {
+    let mut copy = values::copy();
+    copy.rare_mut().table_part = Some(part);
+    PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![copy], last: true }
+}
+
+fn tail() -> SlotTail {
+    let link = Some(ChangeLink { follows: 7, index: 10 });
+    let changes = [
+        Change::TakeOverValues { epoch: EPOCH, base: 99 },
+        Change::Values { change: ValuesCopy::new(EPOCH).into(), lowest: 1, link },
+        Change::ForgetGateways { gateways: vec![NODE] },
+    ];
+    let changes = changes.map(Arc::new).into();
+    SlotTail { slot: SLOT, term: 7, from: 1, after: 8, changes, committed: 8, enough: false }
+}
+
+pub(super) fn frames() -> Vec<PeerFrame> {
+    let (slot, slots) = (SLOT, SlotRange { first: Slot(3), last: SLOT });
+    let history = ValueHistory {
+        origins: vec![HistoryOrigin { id: 77, horizon: 2 }],
+        epochs: vec![EpochChanges { term: 7, owner: 5, last: 10 }],
+    };
+    let known =
+        KnownReplicaSet { set: set(), slots: vec![slots], is_first_hand: true, leased_ms: 400 };
+    let followed =
+        FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true, urgent: true };
+    let registration = Registration { set: set(), slots: vec![RangeTerm { slots, term: 7 }] };
+    vec![
+        table(TablePart::More),
+        table(TablePart::Last(TableVersion { history, committed: STAMP })),
+        PeerFrame::Replicate { tails: vec![tail()] },
+        PeerFrame::Follow { slots: vec![followed] },
+        PeerFrame::Register { number: 3, sets: vec![registration] },
+        PeerFrame::Registered { number: 3, rejected: vec![SlotEpoch { slot, epoch: EPOCH }] },
+        PeerFrame::Result { slot, number: 1, outcome: Outcome::Failed(ErrorCode::NoReplica) },
+        PeerFrame::Promise(ClaimAnswer {
+            claim: 4,
+            attempt: 1,
+            part: 0,
+            rejected: vec![],
+            digests: vec![],
+            interest: vec![],
+            live: vec![],
+            vanished: vec![],
+            last: true,
+            brief: Some(BriefAnswer::default()),
+            replica_sets: vec![known],
+        }),
+    ]
+}

@@ -1,0 +1,48 @@
+//! Replica sets: the nodes on which an owner commits the values of a slot. The owner registers the set with a majority
+//! before it counts on it. So the next owner, which hears from a majority, knows where the latest values are.
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{RangeTerm, SlotRange};
+use crate::protocol::ids::{Epoch, NodeId};
+
+/// The nodes that hold every change of a slot's values that is committed while this set is the latest.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaSet {
+    /// The epoch of the owner that chose it.
+    pub epoch: Epoch,
+    /// Later sets of the same epoch have higher numbers.
+    pub number: u64,
+    /// The owner and its followers.
+    pub replicas: Vec<NodeId>,
+}
+
+impl ReplicaSet {
+    /// Whether it replaces another set.
+    pub fn is_after(&self, other: &Self) -> bool {
+        (self.epoch, self.number) > (other.epoch, other.number)
+    }
+}
+
+/// Slots that the sender owns, and their replica set.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Registration {
+    /// The set. It is that of an earlier owner while the sender waits for the values.
+    pub set: Arc<ReplicaSet>,
+    /// The slots, with the terms of the sender's epochs.
+    pub slots: Vec<RangeTerm>,
+}
+
+/// The latest replica set that a node knows for some slots of a claim.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KnownReplicaSet {
+    /// The set.
+    pub set: Arc<ReplicaSet>,
+    /// The slots.
+    pub slots: Vec<SlotRange>,
+    /// Whether the node has the set from the owner that chose it. Only then it belongs to that owner's majority.
+    pub is_first_hand: bool,
+    /// Milliseconds until the last lease ends that the node gave that owner.
+    pub leased_ms: u32,
+}
