@@ -15,7 +15,7 @@ pub(super) const CONSTANT: usize = 3;
 pub(super) const FIRST_LOCK: usize = 4;
 
 /// When clients act, in milliseconds after the fault: at once, while nodes notice it, and after their waits.
-pub(crate) const MOMENTS_MS: [u64; 6] = [0, 400, 700, 900, 5_000, 12_000];
+pub(crate) const MOMENTS_MS: [u64; 8] = [0, 400, 650, 700, 750, 900, 5_000, 12_000];
 /// The moments with writes.
 const WRITES_MS: [u64; 4] = [0, 700, 5_000, 12_000];
 /// The moments with transfers.
