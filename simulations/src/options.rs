@@ -19,6 +19,10 @@ const GROWTH: Range<u64> = 3..1_001;
 const BLACKOUTS_MS: u64 = 15_000;
 /// How much longer runs are in which nodes are cut off alone.
 const ISOLATION_MS: u64 = 8_000;
+/// How much longer runs are in which the network splits.
+const SPLITS_MS: u64 = 30_000;
+/// How long one fault lasts in some of them: longer than every timer of the cores.
+pub(crate) const LONG_FAULT_MS: u64 = 300_000;
 /// Clients of whole nodes.
 const CLIENTS: Range<u64> = 1..201;
 
@@ -257,8 +261,8 @@ impl Swarm {
             _ => Scenario::Crashes,
         };
         let (drawn, mut random) = (Self::draw(like, seed), StdRng::seed_from_u64(seed ^ 0xfa1));
-        let isolates = like == Scenario::Crashes && seed % 8 > 3;
-        Self {
+        let isolates = like == Scenario::Crashes && matches!(seed % 8, 4 | 6);
+        let values = Self {
             share_every_ms: random.random_range(4..20),
             isolate_every_ms: if isolates { random.random_range(300..1_500) } else { 0 },
             faulty_ms: drawn.faulty_ms + if isolates { ISOLATION_MS } else { 0 },
@@ -270,6 +274,20 @@ impl Swarm {
             read_every_ms: 0,
             roam_every_ms: 0,
             ..drawn
+        };
+        if matches!(seed % 8, 5 | 7) { values.with_splits(&mut random) } else { values }
+    }
+
+    /// The same with splits and pauses of any length, in place of the usual pauses.
+    fn with_splits(self, random: &mut StdRng) -> Self {
+        let long_ms = if random.random_bool(0.3) { LONG_FAULT_MS } else { 0 };
+        Self {
+            splits: true,
+            majority: random.random_bool(0.6),
+            faulty_ms: self.faulty_ms + SPLITS_MS + long_ms,
+            copies_vary: false,
+            pause_every_ms: 0,
+            ..self
         }
     }
 

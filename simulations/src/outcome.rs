@@ -5,7 +5,7 @@ use std::fmt;
 use orbweb::ownership::owner::Counts;
 
 /// Rare things that must happen in a set of runs; otherwise it has shown nothing about them.
-const MARKS: [&str; 42] = [
+const MARKS: [&str; 45] = [
     "acknowledged when on disks",
     "attributes read",
     "claim incomplete",
@@ -23,8 +23,10 @@ const MARKS: [&str; 42] = [
     "cut off alone",
     "deaf for ever",
     "duplicate suppressed",
+    "fault of minutes",
     "fenced with changes pending",
     "guard outdated",
+    "history linearizable",
     "history removed",
     "job given out",
     "join",
@@ -42,6 +44,7 @@ const MARKS: [&str; 42] = [
     "repeated by key",
     "restart",
     "snapshot, then tail",
+    "split",
     "stray adopted",
     "subscribed and published in one breath",
     "subscriber told of a gap",
@@ -51,7 +54,7 @@ const MARKS: [&str; 42] = [
 ];
 
 /// The classes of faults that a run causes.
-const FAULTS: [&str; 15] = [
+const FAULTS: [&str; 17] = [
     "crash",
     "restart",
     "pause",
@@ -60,6 +63,8 @@ const FAULTS: [&str; 15] = [
     "leave",
     "cut",
     "cut off alone",
+    "split",
+    "fault of minutes",
     "one-way cut",
     "mute for ever",
     "deaf for ever",

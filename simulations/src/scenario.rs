@@ -21,7 +21,7 @@ pub(crate) enum Scenario {
     /// the last sync may not be lost, though one disk is.
     Blackouts,
     /// Processes count, take locks and work on queues, under the faults of `crashes`, `storms`, `chaos` or `blackouts`.
-    /// With `crashes`, nodes are also cut off alone, and values must behave as if there were one copy.
+    /// With `crashes`, nodes are also cut off, alone or in groups. While one part serves, values must behave as one copy.
     Values,
     /// Nodes that serve applications of GatewayWorker die, pause, restart and leave. Workers must hear once of each
     /// client of a dead node that it is gone.

@@ -8,7 +8,8 @@
 //! do. [`told`]: what clients are told. [`people`]: users who come and go. [`backend`]: who is told of them.
 //! [`removals`]: histories that are removed. [`sharing`]: processes that share values. [`isolation`]: nodes that are cut
 //! off alone. [`splits`]: parts of the network. [`majority`]: which part may serve. [`observer`]: which parts did.
-//! [`recorded`]: histories of values. [`scripted`]: a run whose faults a plan dictates. [`timeline`]: the log of a run.
+//! [`disruptions`]: random splits and pauses. [`recorded`] and [`sessions`]: histories of values.
+//! [`scripted`]: a run whose faults a plan dictates. [`timeline`]: the log of a run.
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
@@ -41,6 +42,7 @@ mod backend;
 mod blackouts;
 mod crashes;
 mod disks;
+mod disruptions;
 mod faults;
 pub(crate) mod growth;
 mod isolation;
@@ -52,6 +54,7 @@ mod people;
 mod recorded;
 mod removals;
 pub(crate) mod scripted;
+mod sessions;
 mod sharing;
 mod splits;
 pub(crate) mod timeline;
@@ -84,6 +87,9 @@ const CHANGE_EVERY: u64 = 4;
 const LOOK_MS: u64 = 2_000;
 /// A node checks every so many ticks whether it may serve.
 const LOOK_TICKS: u64 = 2;
+/// So long after a fault, only slow timers still run. Nodes then tick rarely, which makes long waits cheap.
+const CALM_AFTER_MS: u64 = 20_000;
+const CALM_TICK_MS: u64 = 1_000;
 
 enum Due {
     Tick(Incarnation),
@@ -107,6 +113,10 @@ enum Due {
     /// The holder of a lock, by its token, releases it.
     Release(usize, u64),
     StartWorkers,
+    UseSession,
+    Disrupt,
+    /// From now on, nodes tick at this interval.
+    TickEvery(u64),
     Isolate,
     Rejoin(Incarnation),
     Person(usize),
@@ -160,7 +170,7 @@ pub(crate) struct World {
     checks: bool,
     /// Whether syncs fail at times, and disks are read again and compared.
     checks_disks: bool,
-    /// The time between two ticks of a node. It is longer than usual while a plan waits for minutes.
+    /// The time between two ticks of a node. It is longer than usual while a fault lasts for minutes.
     tick_ms: u64,
     clients: Clients,
     /// The channels that outlast the run.
@@ -265,6 +275,11 @@ impl World {
         self.plan_fault(self.swarm.cut_every_ms, Due::Cut);
         self.plan_fault(self.swarm.pause_every_ms, Due::Pause);
         self.plan_fault(self.swarm.isolate_every_ms, Due::Isolate);
+        if self.swarm.splits {
+            self.plan(Due::Observe, 0);
+            self.plan(Due::UseSession, 400);
+            self.plan(Due::Disrupt, disruptions::FIRST_MS);
+        }
         if self.has_disks() {
             self.plan(Due::Blackout, 2_000);
         }
@@ -274,6 +289,7 @@ impl World {
         self.advance(self.end() - PRESENCE_MS)?;
         self.ask_presence()?;
         self.ask_status()?;
+        self.read_sessions()?;
         self.advance(self.end())?;
         self.check_end()?;
         self.outcome.virtual_ms = self.now;
@@ -328,6 +344,11 @@ impl World {
         }
     }
 
+    /// The time until clients act again. They slow down while ticks are rare.
+    fn paced(&self, usual_ms: u64) -> u64 {
+        if self.tick_ms == TICK_MS { usual_ms } else { self.tick_ms }
+    }
+
     fn log(&self, event: impl fmt::Display) {
         self.timeline.tell(self.now, event);
     }
@@ -365,6 +386,10 @@ impl World {
                 self.observe_copies();
                 Ok(())
             }
+            Due::TickEvery(ms) => {
+                self.tick_ms = ms;
+                Ok(())
+            }
             Due::LinksEnd(node) => {
                 self.links_end(node);
                 Ok(())
@@ -397,6 +422,8 @@ impl World {
             }
             Due::RemoveSome => self.remove_some(),
             Due::Share => self.share(),
+            Due::UseSession => self.use_session(),
+            Due::Disrupt => self.disrupt(),
             Due::Acquire(node, lock) => self.acquire_again(node, lock),
             Due::Release(lock, token) => self.release(lock, token),
             Due::Isolate => {
@@ -496,6 +523,7 @@ impl World {
 
     fn check_end(&mut self) -> anyhow::Result<()> {
         self.check_converged()?;
+        self.check_sessions()?;
         self.check_shared()?;
         if let Some(((node, _), asked)) = self.clients.waiting.first_key_value() {
             anyhow::bail!("I1: {node} never answered {asked:?}");

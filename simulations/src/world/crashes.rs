@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 
 use rand::Rng;
 
+use orbweb::delivery::event::TICK_MS;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::peer::{Lane, PeerFrame};
 
@@ -46,7 +47,8 @@ impl World {
         let doubted = self.doubted.filter(|node| self.up().contains(node));
         let doubted = doubted.filter(|_| self.random.random_bool(0.5));
         let node = doubted.or_else(|| self.any_up());
-        let node = node.filter(|_| self.up().len() > 2 && self.is_whole());
+        let node =
+            node.filter(|_| self.up().len() > 2 && self.is_whole() && self.tick_ms == TICK_MS);
         let wait = if node.is_some() { self.swarm.crash_every_ms } else { BORNE_LOOK_MS };
         self.plan_fault(wait, Due::Crash);
         let Some(node) = node else { return Ok(()) };

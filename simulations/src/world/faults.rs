@@ -5,7 +5,7 @@ use orbweb::delivery::event::Event;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::peer::Lane;
 
-use super::splits::NOTICED_MS;
+use super::splits::{NOTICED_MS, Parts};
 use super::{Due, World};
 use crate::membership::{Seen, State};
 use crate::scenario::Scenario;
@@ -21,7 +21,7 @@ impl World {
         let busy = |node: &super::Node| {
             node.state != State::Up || self.network.is_isolated(node.id.incarnation)
         };
-        if self.nodes.values().any(busy) {
+        if self.nodes.values().any(busy) || self.is_disrupted() {
             return Ok(());
         }
         if self.nodes.len() > 3 && self.random.random_bool(0.5) {
@@ -163,6 +163,11 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn resume_all(&mut self) -> anyhow::Result<()> {
+        let all: Vec<Incarnation> = self.nodes.keys().copied().collect();
+        all.into_iter().try_for_each(|node| self.resume(node))
+    }
+
     /// Ends the links of a node that is still paused.
     pub(super) fn links_end(&mut self, node: Incarnation) {
         if self.nodes.get(&node).is_some_and(|node| node.paused.is_some()) {
@@ -265,9 +270,8 @@ impl World {
         for (from, to) in self.network.cuts().clone() {
             self.mend(from, to)?;
         }
-        for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-            self.resume(node)?;
-        }
+        self.split(Parts::default())?;
+        self.resume_all()?;
         self.cast_out();
         let truth: Vec<Seen> = self.truth();
         for by in self.nodes.keys().copied().collect::<Vec<_>>() {

@@ -178,6 +178,11 @@ impl World {
         if known.is_some_and(|k| k.state >= seen.state) && alive.is_none_or(|a| a != seen.state) {
             return Ok(());
         }
+        if self.swarm.splits && seen.state != State::Dead {
+            // Membership has one incarnation of each name, and the quorum counts on that.
+            let earlier = node.seen.values_mut().filter(|it| it.id.name == seen.id.name);
+            earlier.for_each(|it| it.state = State::Dead);
+        }
         node.seen.insert(seen.id.incarnation, seen);
         self.look(by, true)
     }

@@ -24,8 +24,8 @@ pub(crate) struct SlotRecord {
     copies: BTreeSet<usize>,
     /// The times when the last holder lost its data.
     losses: Vec<u64>,
-    /// From this time on, values needn't be linearizable: a part has served without a holder, which includes the second
-    /// of two parts, or only outdated copies are left.
+    /// From this time on, values needn't be linearizable: two parts have served, or one without a holder, or
+    /// only outdated copies are left.
     weak_since: Option<u64>,
 }
 
@@ -69,10 +69,14 @@ impl World {
         for slot in (0..self.swarm.slots).map(Slot) {
             let mut record = self.observer.slots.remove(&slot).unwrap_or_default();
             record.copies.extend(self.copies_of(slot));
-            for owner in self.nodes.values().filter(|node| node.core.ownership().owns(slot)) {
-                if self.is_latest(owner, slot) && self.serves_without_holder(owner, &record) {
-                    record.weak_since.get_or_insert(self.now);
-                }
+            let owners = self.nodes.values().filter(|node| node.core.ownership().owns(slot));
+            let owners: Vec<&Node> = owners.filter(|owner| self.is_latest(owner, slot)).collect();
+            let serving = owners.iter().filter(|owner| self.serves(owner)).count();
+            let lacks = owners.iter().any(|owner| self.serves_without_holder(owner, &record));
+            if lacks || serving > 1 && !self.swarm.majority {
+                record.weak_since.get_or_insert(self.now);
+            }
+            for owner in owners {
                 let inherits = record.holders.is_empty() || self.sees_one(owner, &record.holders);
                 let Some(holders) = self.holders_for(owner, slot).filter(|_| inherits) else {
                     continue;
@@ -102,23 +106,29 @@ impl World {
         self.nodes.values().filter(move |other| self.parts.of(other.number) == part)
     }
 
-    /// Whether a node serves though it sees no holder, which only the default allows.
-    fn serves_without_holder(&self, node: &Node, record: &SlotRecord) -> bool {
-        let serves = match node.told {
+    fn serves(&self, node: &Node) -> bool {
+        match node.told {
             // A part that can't commit doesn't serve, though it answers reads until its lease ends.
             Some(Serving::Full) => self.part_of(node).count() >= self.swarm.copies.into(),
             told => told.is_some_and(Serving::allowed),
-        };
-        let begins_anew = record.holders.is_empty() && !self.parts.is_split();
-        serves && !self.swarm.majority && !begins_anew && !self.sees_one(node, &record.holders)
+        }
     }
 
-    /// The owner and its followers, if they have all that the latest owner of their part has.
+    /// Whether a node serves though it sees no holder, which only the default allows.
+    fn serves_without_holder(&self, node: &Node, record: &SlotRecord) -> bool {
+        let begins_anew = record.holders.is_empty() && !self.parts.is_split();
+        self.serves(node)
+            && !self.swarm.majority
+            && !begins_anew
+            && !self.sees_one(node, &record.holders)
+    }
+
+    /// The owner and its followers, if they have all that it has.
     fn holders_for(&self, owner: &Node, slot: Slot) -> Option<Vec<usize>> {
         let (me, ownership) = (owner.id.incarnation, owner.core.ownership());
         let outlook = ownership.outlook();
         let is_home = outlook.placement.home(slot) == Some(me) && outlook.serving.allowed();
-        if !self.is_latest(owner, slot) || !is_home || ownership.copy_report().unrepaired > 0 {
+        if !is_home || ownership.copy_report().unrepaired > 0 {
             return None;
         }
         let holders = outlook.placement.preference(slot).take(outlook.copies.into());
@@ -129,6 +139,17 @@ impl World {
     fn sees_one(&self, by: &Node, numbers: &BTreeSet<usize>) -> bool {
         let mut heard = by.seen.keys().filter(|node| self.hears(by.id.incarnation, **node));
         heard.any(|node| numbers.contains(&self.nodes[node].number))
+    }
+
+    /// Whether the values of a slot must behave as one copy that has lost nothing.
+    pub(super) fn is_strict(&self, slot: Slot) -> bool {
+        self.swarm.scenario.is_strict()
+            && self.observer.slots.get(&slot).is_none_or(SlotRecord::is_strict)
+    }
+
+    /// Whether all holders of a slot were seen to lose their data.
+    pub(super) fn was_lost(&self, slot: Slot) -> bool {
+        self.observer.slots.get(&slot).is_some_and(SlotRecord::was_lost)
     }
 
     /// Notes that the parts of the network have changed.
@@ -146,7 +167,9 @@ impl World {
 
     /// Notes that a node has answered a request about values. `committed`: the request was no mere read.
     pub(super) fn observe_answer(&mut self, by: Incarnation, slot: Slot, committed: bool) {
-        self.observe_serving(by);
+        if self.swarm.splits {
+            self.observe_serving(by);
+        }
         let (Some(node), Some(record)) = (self.nodes.get(&by), self.observer.slots.get(&slot))
         else {
             return;

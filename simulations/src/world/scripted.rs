@@ -11,7 +11,7 @@ use orbweb::protocol::ids::{Incarnation, Slot};
 use super::observer::SlotRecord;
 use super::splits::Parts;
 use super::timeline::Timeline;
-use super::{Due, World};
+use super::{CALM_AFTER_MS, CALM_TICK_MS, Due, World};
 use crate::checkers::linearizable::ValueHistory;
 use crate::disk::Disk;
 use crate::membership::{State, outlook};
@@ -30,9 +30,6 @@ const RESTART_MS: u64 = 1_000;
 const DRAIN_MS: u64 = 3_000;
 /// How often to look for nodes that must start or exit.
 const SUPERVISE_MS: u64 = 100;
-/// So long after a fault, only slow timers still run. Nodes then tick rarely, which makes long waits cheap.
-const CALM_AFTER_MS: u64 = 20_000;
-const CALM_TICK_MS: u64 = 1_000;
 /// After the faults, clients try so many times, with this pause, until each of their requests succeeds.
 const TRIES: usize = 8;
 const TRY_MS: u64 = 5_000;
@@ -131,9 +128,7 @@ impl ScriptedWorld {
 
     /// Resumes the paused nodes, and starts those that are down.
     fn revive(&mut self) -> anyhow::Result<()> {
-        for node in self.world.nodes.keys().copied().collect::<Vec<_>>() {
-            self.world.resume(node)?;
-        }
+        self.world.resume_all()?;
         self.held_down.clear();
         self.supervise()
     }

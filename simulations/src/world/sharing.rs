@@ -7,7 +7,7 @@ use rand::Rng;
 
 use orbweb::delivery::event::{Ask, Reply};
 use orbweb::protocol::channel::Channel;
-use orbweb::protocol::ids::Incarnation;
+use orbweb::protocol::ids::{Incarnation, Slot};
 use orbweb::protocol::peer::{Body, Query};
 use orbweb::protocol::value::{
     Condition, JOB_LENT_MS, KeySpace, Lifespan, QueueName, StepEnd, StoredValue, Transaction,
@@ -59,7 +59,7 @@ pub(super) fn operation_of(request: ValueRequest) -> Ask {
 impl World {
     /// Lets a process do the next thing.
     pub(super) fn share(&mut self) -> anyhow::Result<()> {
-        self.plan(Due::Share, self.swarm.share_every_ms);
+        self.plan(Due::Share, self.paced(self.swarm.share_every_ms));
         let Some(node) = self.any_up() else { return Ok(()) };
         let counter = self.random.random_range(0..COUNTERS);
         let least = self.clients.counters.entry(counter).or_default().least();
@@ -186,13 +186,32 @@ impl World {
         self.check_reply(node, asked, reply).with_context(|| format!("{node:?} answers {asked:?}"))
     }
 
+    /// The slot of a request whose reply is checked.
+    fn slot_asked(&self, asked: Sharing) -> Option<Slot> {
+        let key = match asked {
+            Sharing::Add { counter, .. }
+            | Sharing::Count { counter, .. }
+            | Sharing::Swap { counter, .. } => key("c", counter),
+            Sharing::Acquire { lock, .. } => key("l", lock),
+            Sharing::Set { number } | Sharing::Get { number } => key("v", number),
+            Sharing::Take { queue, .. } => return Some(queue_name(queue).slot(self.swarm.slots)),
+            Sharing::Enqueue { .. } | Sharing::Reserve { .. } | Sharing::Unchecked => return None,
+        };
+        Some(key.slot(self.swarm.slots))
+    }
+
     fn check_reply(
         &mut self,
         node: Incarnation,
         asked: Sharing,
         reply: Reply,
     ) -> anyhow::Result<()> {
-        let (strict, now) = (self.swarm.scenario.is_strict(), self.now);
+        let slot = self.slot_asked(asked);
+        if let (Some(slot), Reply::Values(_) | Reply::Value(ValueAnswer::State(_))) = (slot, &reply)
+        {
+            self.observe_answer(node, slot, matches!(reply, Reply::Values(_)));
+        }
+        let (strict, now) = (slot.is_some_and(|slot| self.is_strict(slot)), self.now);
         match (asked, reply) {
             (Sharing::Reserve { queue }, Reply::Value(ValueAnswer::Turn)) => {
                 let asked = Sharing::Take { queue, asked: now };
@@ -285,13 +304,18 @@ impl World {
             let owner = nodes.find(|node| node.owns(slot)).context("each slot has an owner")?;
             Ok(owner.holding(slot).and_then(|holding| holding.values.state(&key, now).value))
         };
+        let slot = |key: ValueKey| key.slot(self.swarm.slots);
         for number in self.clients.lasting.acknowledged.keys() {
-            LastingValues::check(*number, value(key("v", number))?.is_some())?;
+            let is_there = value(key("v", number))?.is_some();
+            LastingValues::check(*number, is_there || self.was_lost(slot(key("v", number))))?;
         }
-        for (counter, known) in &mut self.clients.counters {
+        let counters = self.clients.counters.keys();
+        let strict: Vec<bool> = counters.map(|it| self.is_strict(slot(key("c", it)))).collect();
+        for ((counter, known), strict) in self.clients.counters.iter_mut().zip(strict) {
             let number = number_in(value(key("c", counter))?.as_ref())? as i64;
-            known.found(number, known.least(), self.swarm.scenario.is_strict())?;
+            known.found(number, known.least(), strict)?;
         }
-        self.clients.jobs.check_end()
+        let mut queues = (0..QUEUES).map(|queue| queue_name(queue).slot(self.swarm.slots));
+        if queues.any(|slot| self.was_lost(slot)) { Ok(()) } else { self.clients.jobs.check_end() }
     }
 }
