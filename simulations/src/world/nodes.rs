@@ -254,6 +254,7 @@ impl World {
         if after.won > before.won {
             let slots = after.won - before.won;
             self.log(format_args!("{node:?} has won {slots} slots"));
+            self.observe_win(node);
         }
         self.outcome.mark_counts(before, after);
         for action in actions {

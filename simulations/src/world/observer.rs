@@ -114,13 +114,14 @@ impl World {
         }
     }
 
-    /// Whether a node serves though it sees no holder, which only the default allows.
     fn serves_without_holder(&self, node: &Node, record: &SlotRecord) -> bool {
+        self.serves(node) && self.may_lack_values(node, record)
+    }
+
+    /// Whether a node sees no holder, and may go on all the same. Only the default allows that.
+    fn may_lack_values(&self, node: &Node, record: &SlotRecord) -> bool {
         let begins_anew = record.holders.is_empty() && !self.parts.is_split();
-        self.serves(node)
-            && !self.swarm.majority
-            && !begins_anew
-            && !self.sees_one(node, &record.holders)
+        !self.swarm.majority && !begins_anew && !self.sees_one(node, &record.holders)
     }
 
     /// The owner and its followers, if they have all that it has.
@@ -150,6 +151,17 @@ impl World {
     /// Whether all holders of a slot were seen to lose their data.
     pub(super) fn was_lost(&self, slot: Slot) -> bool {
         self.observer.slots.get(&slot).is_some_and(SlotRecord::was_lost)
+    }
+
+    /// Notes that a node has won slots. Nodes that find each other before they find a holder are a part for a moment.
+    pub(super) fn observe_win(&mut self, by: Incarnation) {
+        let Some(node) = self.nodes.get(&by) else { return };
+        let owned =
+            self.observer.slots.iter().filter(|(slot, _)| node.core.ownership().owns(**slot));
+        let lacking = owned.filter(|(_, record)| self.may_lack_values(node, record));
+        for slot in lacking.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+            self.observer.slots.entry(slot).or_default().weak_since.get_or_insert(self.now);
+        }
     }
 
     /// Notes that the parts of the network have changed.
