@@ -4,6 +4,7 @@
 //! A request is on its way as soon as its method is called, before its result is awaited. Changes of one slot are made
 //! in the order of the calls. Nothing else keeps its order: a read may overtake a change, and the other way round.
 mod keys;
+mod outage;
 mod queues;
 #[cfg(test)]
 mod tests;
@@ -30,7 +31,8 @@ use crate::protocol::value::{
     ValueOperation, ValueQuery, ValueReply, ValueRequest, ValueState, ValueStep,
 };
 use crate::tasks::lock;
-pub use keys::KeyPage;
+pub use keys::{ClearError, KeyPage};
+pub use outage::Outage;
 
 /// Requests that may wait for replies.
 const WAITING_MAX: usize = 65_536;
@@ -56,7 +58,16 @@ pub enum StoreError {
     /// A node that must hold the value can't write to its disk.
     #[error("a node that must hold the value can't write to its disk")]
     NoDisk,
-    /// No owner has answered within some seconds, or it doesn't know the outcome.
+    /// The slot's owner waits for nodes that may have later values.
+    #[error("the replicas of these values are missing; try again, and see `orbweb status`")]
+    NoReplica,
+    /// This node is in an [`Outage`].
+    #[error("this node sees too few others to serve; try again, or at another node")]
+    NotServing,
+    /// No owner has answered a read within some seconds.
+    #[error("the cluster didn't answer a read in time; try again")]
+    ReadTimeout,
+    /// No owner has answered a change within some seconds, or it doesn't know the outcome.
     #[error("the cluster didn't answer in time; a change may have been made or not")]
     Unknown,
 }
@@ -66,16 +77,16 @@ impl StoreError {
     pub fn is_temporary(self) -> bool {
         !matches!(self, Self::Limit(_) | Self::TooLarge)
     }
-}
 
-impl From<ErrorCode> for StoreError {
-    fn from(code: ErrorCode) -> Self {
+    /// The error for a code of the cores. `otherwise` stands for all codes that don't say whether the request ran.
+    fn of(code: ErrorCode, otherwise: Self) -> Self {
         match code {
             ErrorCode::LimitExceeded => Self::TooLarge,
             ErrorCode::TooManyRequests => Self::Busy,
             ErrorCode::NoMemory => Self::NoMemory,
             ErrorCode::NoDisk => Self::NoDisk,
-            _ => Self::Unknown,
+            ErrorCode::NoReplica => Self::NoReplica,
+            _ => otherwise,
         }
     }
 }
@@ -91,6 +102,7 @@ pub struct Store(Arc<StoreRequests>);
 struct StoreRequests {
     cores: CoreSender,
     own: Option<OwnValues>,
+    outage: Arc<Outage>,
     shard: ShardId,
     slots: u16,
     /// Requests to the cores name a channel. For values it doesn't matter which.
@@ -122,9 +134,15 @@ struct AwaitedReplies {
 impl Store {
     /// The store of a cluster with so many `slots`. It asks in the name of `shard`, whose mailbox goes to
     /// [`Store::read_replies`].
-    pub fn new(cores: CoreSender, own: Option<OwnValues>, shard: ShardId, slots: u16) -> Self {
+    pub fn new(
+        cores: CoreSender,
+        own: Option<OwnValues>,
+        outage: Arc<Outage>,
+        shard: ShardId,
+        slots: u16,
+    ) -> Self {
         let (no_channel, waiting) = (Channel::of_anonymous(), Mutex::default());
-        Self(Arc::new(StoreRequests { cores, own, shard, slots, no_channel, waiting }))
+        Self(Arc::new(StoreRequests { cores, own, outage, shard, slots, no_channel, waiting }))
     }
 
     /// The slot of a key. A transaction has keys of one slot.
@@ -194,7 +212,7 @@ impl Store {
     }
 
     fn ask<T>(&self, query: ValueQuery, read: fn(Reply) -> Option<T>) -> StoreResult<T> {
-        StoreResult::of(self.send(Ask::Read(Query::Values(query))), read)
+        StoreResult::of(self.send(Ask::Read(Query::Values(query))), read, StoreError::ReadTimeout)
     }
 
     fn change<T>(&self, request: ValueRequest, read: fn(Reply) -> Option<T>) -> StoreResult<T> {
@@ -203,12 +221,15 @@ impl Store {
             let operation = ValueOperation { request: Arc::new(request), moved: false };
             self.send(Ask::Operation(Body::Values(operation)))
         });
-        StoreResult::of(reply, read)
+        StoreResult::of(reply, read, StoreError::Unknown)
     }
 
     /// The cores answer each request within some seconds, so there is no timer here.
     fn send(&self, ask: Ask) -> Result<oneshot::Receiver<Reply>, StoreError> {
-        let StoreRequests { cores, shard, no_channel, waiting, .. } = &*self.0;
+        let StoreRequests { cores, outage, shard, no_channel, waiting, .. } = &*self.0;
+        if outage.is_long() {
+            return Err(StoreError::NotServing);
+        }
         let (caller, reply) = oneshot::channel();
         let mut waiting = lock(waiting);
         if waiting.by_number.len() >= WAITING_MAX {
@@ -233,16 +254,18 @@ pub struct StoreResult<T>(Stage<T>);
 enum Stage<T> {
     /// `None` once it is taken.
     Known(Option<Result<T, StoreError>>),
-    Asked(oneshot::Receiver<Reply>, fn(Reply) -> Option<T>),
+    /// The error is the result if no usable reply comes.
+    Asked(oneshot::Receiver<Reply>, fn(Reply) -> Option<T>, StoreError),
 }
 
 impl<T> StoreResult<T> {
     fn of(
         sent: Result<oneshot::Receiver<Reply>, StoreError>,
         read: fn(Reply) -> Option<T>,
+        unanswered: StoreError,
     ) -> Self {
         Self(match sent {
-            Ok(reply) => Stage::Asked(reply, read),
+            Ok(reply) => Stage::Asked(reply, read, unanswered),
             Err(error) => Stage::Known(Some(Err(error))),
         })
     }
@@ -261,10 +284,10 @@ impl<T> Future for StoreResult<T> {
                 ready!(coop::poll_proceed(context)).made_progress();
                 result.take().unwrap_or(Err(StoreError::Unknown))
             }
-            Stage::Asked(reply, read) => match ready!(Pin::new(reply).poll(context)) {
-                Ok(Reply::Failed(code)) => Err(code.into()),
-                Ok(reply) => read(reply).ok_or(StoreError::Unknown),
-                Err(_) => Err(StoreError::Unknown),
+            Stage::Asked(reply, read, unanswered) => match ready!(Pin::new(reply).poll(context)) {
+                Ok(Reply::Failed(code)) => Err(StoreError::of(code, *unanswered)),
+                Ok(reply) => read(reply).ok_or(*unanswered),
+                Err(_) => Err(*unanswered),
             },
         })
     }

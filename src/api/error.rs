@@ -58,6 +58,9 @@ pub enum ApiError {
     /// The node has no room for the request now.
     #[error("too many requests: the node is busy, try again")]
     Busy,
+    /// This node doesn't reach the replicas of the values; the text says why.
+    #[error("{words}: {0}", words = ErrorCode::NoReplica.message())]
+    Unreachable(String),
     /// No answer in time: whether it was done is unknown.
     #[error("internal server error: no answer in time, so whether it was done is unknown")]
     NoAnswer,
@@ -91,6 +94,7 @@ impl ApiError {
             Self::UnknownPosition => ErrorCode::UnrecoverablePosition,
             Self::Refused(code) => *code,
             Self::Busy => ErrorCode::TooManyRequests,
+            Self::Unreachable(_) => ErrorCode::NoReplica,
             Self::NoAnswer => ErrorCode::Internal,
         }
     }
@@ -99,7 +103,10 @@ impl ApiError {
     pub fn passes(&self) -> bool {
         matches!(
             self,
-            Self::Busy | Self::NoAnswer | Self::Unread(UnreadBody::Late | UnreadBody::NoMemory)
+            Self::Busy
+                | Self::Unreachable(_)
+                | Self::NoAnswer
+                | Self::Unread(UnreadBody::Late | UnreadBody::NoMemory)
         ) || matches!(self, Self::Refused(code) if code.temporary())
     }
 
@@ -130,7 +137,9 @@ impl ApiError {
                 }
                 ErrorCode::UnrecoverablePosition => StatusCode::RANGE_NOT_SATISFIABLE,
                 ErrorCode::TooManyRequests => StatusCode::TOO_MANY_REQUESTS,
-                ErrorCode::NoMemory | ErrorCode::NoDisk => StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::NoMemory | ErrorCode::NoDisk | ErrorCode::NoReplica => {
+                    StatusCode::SERVICE_UNAVAILABLE
+                }
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             },
             (status, _) => status,
@@ -202,6 +211,7 @@ mod tests {
             ApiError::UnknownPosition,
             ApiError::Refused(ErrorCode::PermissionDenied),
             ApiError::Busy,
+            ApiError::Unreachable(why()),
             ApiError::NoAnswer,
         ] {
             let (message, words) = (error.to_string(), error.code().message());

@@ -10,7 +10,7 @@ use super::methods::{self, ApiMethod, FieldKind, FieldSpec};
 use crate::protocol::codes::ErrorCode;
 
 /// The codes that callers can get.
-const CODES: [ErrorCode; 12] = [
+const CODES: [ErrorCode; 13] = [
     ErrorCode::Internal,
     ErrorCode::Unauthorized,
     ErrorCode::UnknownChannel,
@@ -23,6 +23,7 @@ const CODES: [ErrorCode; 12] = [
     ErrorCode::UnrecoverablePosition,
     ErrorCode::NoMemory,
     ErrorCode::NoDisk,
+    ErrorCode::NoReplica,
 ];
 
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());

@@ -186,7 +186,7 @@ fn node_with(config: &Config, reasons: Vec<String>) -> Node {
     let departure = Departure::default();
     let registry = Arc::new(registry);
     let facts = Arc::new(Facts { reasons, registry, departure: departure.clone() });
-    let store = Store::new(cores.clone(), None, STORE_SHARD, config.slots);
+    let store = Store::new(cores.clone(), None, Arc::default(), STORE_SHARD, config.slots);
     let (store_replies, store_mailbox) = ShardSender::channel();
     tokio::spawn(store.clone().read_replies(store_mailbox));
     let (cores, memory) = (ApiCores { cores, shard: ShardId(4), store }, Memory::default());

@@ -213,6 +213,10 @@ impl From<StoreError> for ApiError {
             StoreError::Busy => Self::Busy,
             StoreError::NoMemory => Self::Refused(ErrorCode::NoMemory),
             StoreError::NoDisk => Self::Refused(ErrorCode::NoDisk),
+            StoreError::NoReplica => Self::Refused(ErrorCode::NoReplica),
+            StoreError::NotServing | StoreError::ReadTimeout => {
+                Self::Unreachable(error.to_string())
+            }
             StoreError::Unknown => Self::NoAnswer,
         }
     }

@@ -149,7 +149,7 @@ pub(super) async fn take<L: Listener>(
         news.clone(),
         ground.clocks.cores,
     );
-    node.tasks.part("outlook", task.run(membership.snapshots()));
+    node.tasks.part("outlook", task.run(membership.snapshots(), ground.outage.clone()));
     let (stats, moves) = (node.gateway.stats(), node.gateway.moves());
     let even_out = EvenOut::new(facts.clone(), stats, moves, membership.snapshots());
     node.tasks.part("even out", even_out.run());

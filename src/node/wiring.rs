@@ -51,7 +51,7 @@ use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::time::Millis;
 use crate::pusher::{self, Apps};
-use crate::store::{OwnValues, Store};
+use crate::store::{Outage, OwnValues, Store};
 use crate::traces::Tracer;
 use crate::upkeep::chronicle::{self, Chronicle};
 use crate::upkeep::data::Data;
@@ -82,6 +82,7 @@ pub(super) struct Ground {
     pub(super) news: mpsc::Sender<LinkNews>,
     pub(super) status: Arc<ArcSwap<CoreStatus>>,
     pub(super) outlook: Arc<ArcSwap<Outlook>>,
+    pub(super) outage: Arc<Outage>,
     /// The age of the cluster.
     pub(super) lived: Arc<Lived>,
     pub(super) stable: Arc<Stable>,
@@ -115,6 +116,7 @@ pub(super) async fn start<L: Listener>(
         news,
         status: Arc::default(),
         outlook: Arc::default(),
+        outage: Arc::default(),
         lived: Arc::default(),
         stable: Arc::default(),
         disk: Arc::default(),
@@ -132,7 +134,8 @@ pub(super) async fn start<L: Listener>(
     let (store_shard, replies) = shards.add();
     let cores = new_cores(&ground);
     let own = OwnValues { cores: cores.clone(), clock: clocks.cores };
-    let store = Store::new(core.clone(), Some(own), store_shard, config.slots);
+    let store =
+        Store::new(core.clone(), Some(own), ground.outage.clone(), store_shard, config.slots);
     tasks.part("replies of the store", store.clone().read_replies(replies));
     let sharing = shards.add();
     let site =

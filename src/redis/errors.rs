@@ -37,6 +37,11 @@ pub(super) fn long_answer() -> Resp {
     ))
 }
 
+/// Whether an answer says that its command didn't run, and may be repeated.
+pub(super) fn is_try_again(answer: &Resp) -> bool {
+    matches!(answer, Resp::Error(text) if text.starts_with("TRYAGAIN "))
+}
+
 impl From<ValueLimit> for Resp {
     fn from(limit: ValueLimit) -> Self {
         Self::error(format!("ERR {limit}"))
@@ -47,7 +52,10 @@ impl From<StoreError> for Resp {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::NoMemory => NO_MEMORY,
-            StoreError::Busy => Self::error(format!("TRYAGAIN {error}")),
+            StoreError::Busy
+            | StoreError::NoReplica
+            | StoreError::NotServing
+            | StoreError::ReadTimeout => Self::error(format!("TRYAGAIN {error}")),
             StoreError::NoDisk => Self::error(format!("MISCONF {error}")),
             // Not `TRYAGAIN`: some libraries would repeat the command by themselves.
             StoreError::Unknown => Self::error(format!("ERR the outcome is unknown: {error}")),

@@ -5,7 +5,7 @@ use super::values::DATABASES;
 use super::{RedisParts, glob};
 use crate::bus::BusSpace;
 use crate::protocol::value::{KeySpace, ValueKey};
-use crate::store::Store;
+use crate::store::{ClearError, Store};
 
 /// `SCAN` looks at no fewer keys: smaller pages cost the cluster as much.
 const PAGE_KEYS_MIN: usize = 100;
@@ -142,8 +142,11 @@ async fn flush(
         [_, how] if how.eq_ignore_ascii_case(b"sync") || how.eq_ignore_ascii_case(b"async") => {}
         _ => return Err(SYNTAX),
     }
-    for database in databases {
-        store.clear(KeySpace::Database(database)).await?;
-    }
+    let spaces: Vec<_> = databases.map(KeySpace::Database).collect();
+    store.clear(&spaces).await.map_err(|ClearError { cause, is_partial }| match is_partial {
+        // `TRYAGAIN` would say that nothing has changed.
+        true => Resp::error(format!("ERR {cause} (some keys may have been deleted)")),
+        false => cause.into(),
+    })?;
     Ok(Resp::OK)
 }

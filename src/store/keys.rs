@@ -24,6 +24,15 @@ pub struct KeyPage {
     pub next: u64,
 }
 
+/// Why [`Store::clear`] has stopped.
+#[derive(Clone, Copy, Debug)]
+pub struct ClearError {
+    /// The error of the request that failed.
+    pub cause: StoreError,
+    /// Whether some keys may have been deleted.
+    pub is_partial: bool,
+}
+
 impl Store {
     /// The next keys from a cursor on; the first cursor is 0. There are at least `wanted` of them, unless the page is the
     /// last one, and at most some hundred more.
@@ -68,11 +77,21 @@ impl Store {
         }
     }
 
-    /// Deletes all keys of a space, one slot after the other.
-    pub async fn clear(&self, space: KeySpace) -> Result<(), StoreError> {
+    /// Deletes all keys of these spaces, one slot after the other.
+    pub async fn clear(&self, spaces: &[KeySpace]) -> Result<(), ClearError> {
+        let mut is_partial = false;
+        for space in spaces {
+            let cleared = self.clear_space(*space, &mut is_partial).await;
+            cleared.map_err(|cause| ClearError { cause, is_partial })?;
+        }
+        Ok(())
+    }
+
+    async fn clear_space(&self, space: KeySpace, has_deleted: &mut bool) -> Result<(), StoreError> {
         let mut cursor = 0;
         loop {
             let page = self.keys(space, cursor, CLEARED_AT_ONCE).await?;
+            *has_deleted |= !page.keys.is_empty();
             let of_slots = page.keys.chunk_by(|one, other| self.slot(one) == self.slot(other));
             let deleted = of_slots.flat_map(|keys| keys.chunks(256)).map(|keys| {
                 let steps = keys.iter().map(|key| ValueStep::new(key.clone(), ValueEdit::Delete));

@@ -24,7 +24,7 @@ impl Store {
         loop {
             match self.ask(ValueQuery::Reserve(queue.clone()), read).await {
                 // No job has come within the time of a question.
-                Err(StoreError::Unknown) => {}
+                Err(StoreError::ReadTimeout) => {}
                 turn => return turn,
             }
         }

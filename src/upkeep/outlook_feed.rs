@@ -20,6 +20,7 @@ use crate::ownership::serving::Serving;
 use crate::peers::Peers;
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::time::Millis;
+use crate::store::Outage;
 
 /// The part of the program that events of this file name in the log. `log.level` selects them by it.
 const LOG: &str = "orbweb::node::copies";
@@ -75,8 +76,8 @@ impl OutlookTask {
         }
     }
 
-    /// Runs until membership or the cores end.
-    pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
+    /// Runs until membership or the cores end. It keeps `outage` up to date for the store.
+    pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>, outage: Arc<Outage>) {
         let mut again = interval(LOOK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         snapshots.mark_changed(); // the first one names the seeds
@@ -113,8 +114,9 @@ impl OutlookTask {
                     return;
                 }
             }
-            let serving = self.outlook.load().serving;
-            let notices = self.shortage.observe(serving, status.copies, now);
+            let outlook = self.outlook.load();
+            outage.observe(snapshot.me.incarnation, &outlook, now);
+            let notices = self.shortage.observe(outlook.serving, status.copies, now);
             notices.into_iter().for_each(Notice::log);
         }
     }

@@ -32,7 +32,9 @@ fn reason_of(error: StoreError) -> &'static str {
         StoreError::Limit(_) | StoreError::TooLarge => "too_long",
         StoreError::NoMemory => "no_memory",
         StoreError::NoDisk => "no_disk",
-        StoreError::Busy | StoreError::Unknown => "no_answer",
+        StoreError::NoReplica => "no_replica",
+        StoreError::NotServing => "not_serving",
+        StoreError::Busy | StoreError::ReadTimeout | StoreError::Unknown => "no_answer",
     }
 }
 

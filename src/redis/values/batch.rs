@@ -8,7 +8,7 @@ use super::commit::{REQUESTS_AT_ONCE, StepResult, commit, in_part, outcome_of_re
 use super::{ContendedTries, ValueOverlay, ValuePlan};
 use crate::protocol::ids::Slot;
 use crate::protocol::value::{StepOutcome, ValueGuard, ValueKey, ValueStep};
-use crate::redis::errors::{ANSWER_BYTES_MAX, long_answer};
+use crate::redis::errors::{ANSWER_BYTES_MAX, is_try_again, long_answer};
 use crate::redis::resp::Resp;
 use crate::store::Store;
 
@@ -218,7 +218,8 @@ fn answer(plan: &ValuePlan, ends: &mut impl Iterator<Item = ChoreEnd>) -> Resp {
         match end {
             ChoreEnd::Step(outcome) => outcomes.push(outcome),
             ChoreEnd::Computed(answer, _) | ChoreEnd::Failed(answer) => {
-                whole = whole.or(Some(answer))
+                // If one slot has refused, the outcome in another may still be unknown.
+                whole = whole.filter(|first| !is_try_again(first)).or(Some(answer));
             }
         }
     }

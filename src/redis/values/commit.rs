@@ -128,7 +128,9 @@ mod tests {
 
     #[test]
     fn no_library_repeats_a_command_that_was_written_in_part() {
-        for error in [StoreError::Busy, StoreError::NoMemory, StoreError::Unknown] {
+        for error in
+            [StoreError::Busy, StoreError::NoReplica, StoreError::NoMemory, StoreError::Unknown]
+        {
             let Resp::Error(text) = in_part(error.into()) else { panic!("an error stays one") };
             assert!(text.starts_with("ERR ") && !text.starts_with("ERR ERR"), "{text}");
         }
