@@ -6,6 +6,7 @@ pub mod enough;
 pub mod even_out;
 pub mod join;
 pub mod memory_watch;
+pub(crate) mod missing_values;
 pub mod outlook_feed;
 pub mod readiness;
 pub mod recovery;

@@ -46,6 +46,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} may hold the only copy of data in {{ $value }} slots: don't stop it"
           manual: docs/monitoring.md#orbwebonlycopy
+      - alert: OrbwebValuesWaiting
+        expr: sum by (job, namespace, cluster) (orbweb_slot_values_waiting) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "the values of {{ $value }} slots are refused: start the nodes that `orbweb status` names, or run `orbweb give-up-values`"
+          manual: docs/monitoring.md#orbwebvalueswaiting
+      - alert: OrbwebValuesAbandoned
+        expr: sum by (job, namespace, cluster) (orbweb_slot_values_abandoned) > 0
+        for: 0m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} slots went on without their latest values: start the nodes that `orbweb status` names, or run `orbweb give-up-values`"
+          manual: docs/monitoring.md#orbwebvaluesabandoned
       - alert: OrbwebClaimsStuck
         expr: orbweb_slot_claiming > 0
         for: 2m

@@ -7,14 +7,14 @@ use serde_json::value::RawValue;
 use super::error::ApiError;
 use super::fields::Params;
 use super::{
-    Api, activity, channels, cluster, connections, departure, find, overview, ports, rpc,
-    subscriptions, tokens, users, values,
+    Api, activity, channels, cluster, connections, departure, find, missing_values, overview,
+    ports, rpc, subscriptions, tokens, users, values,
 };
 pub(super) use crate::config::ApiRight::{self, Manage, Publish, Read};
 use crate::protocol::channel::CHANNEL_BYTES_MAX;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 13] = [
+const METHODS: [&[ApiMethod]; 14] = [
     channels::METHODS,
     users::METHODS,
     values::METHODS,
@@ -28,6 +28,7 @@ const METHODS: [&[ApiMethod]; 13] = [
     find::METHODS,
     rpc::METHODS,
     departure::METHODS,
+    missing_values::METHODS,
 ];
 
 /// A method.

@@ -30,6 +30,9 @@ pub enum ClusterQuestion {
     TokenKeys,
     /// Will you leave the cluster? The answer is `true`, and the node begins to leave.
     Leave,
+    /// Will you give up the values that only missing nodes have? The answer is the [`MissingSlots`](super::MissingSlots)
+    /// that the node had, and these go on.
+    GiveUpValues,
 }
 
 /// The nodes that are asked.

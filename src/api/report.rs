@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkup::Checkup;
 use super::methods::*;
+use super::missing_values::{MISSING_SLOTS, MissingSlots};
 use crate::ownership::serving::Serving;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 
@@ -35,6 +36,9 @@ object! {
     // It holds data that the owner hasn't said to have.
     #[serde(default)]
     slots_astray: u32 = need(Count, "Slots of others of which it may hold the only copy.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    missing_values: Option<MissingSlots> =
+        may(Object(MISSING_SLOTS), "Its slots whose latest values are with missing nodes, if there are any.");
     #[serde(default)]
     changes_uncommitted: u64 = need(Count, "Changes that too few nodes hold yet.");
     links: u32 = need(Count, "Links to other nodes.");
@@ -103,6 +107,7 @@ impl NodeReport {
             slots_under_replicated: 0,
             slots_unrepaired: 0,
             slots_astray: 0,
+            missing_values: None,
             changes_uncommitted: 0,
             links: 0,
             link_versions: BTreeMap::new(),

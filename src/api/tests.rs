@@ -62,6 +62,7 @@ fn report() -> NodeReport {
         slots_under_replicated: 0,
         slots_unrepaired: 0,
         slots_astray: 0,
+        missing_values: None,
         changes_uncommitted: 0,
         links: 0,
         link_versions: BTreeMap::new(),
@@ -147,6 +148,7 @@ impl NodeFacts for Facts {
             ClusterQuestion::Ports => json!([{"to": "n2", "address": "127.0.0.1:7402"}]),
             ClusterQuestion::TokenKeys => json!(null),
             ClusterQuestion::Leave => json!(true),
+            ClusterQuestion::GiveUpValues => json!({"waiting": 3, "abandoned": 0, "nodes": ["n2"]}),
         };
         let told = vec![("n1".parse().expect("a name"), answer.to_string().into())];
         Answers { told, missing: Vec::new() }

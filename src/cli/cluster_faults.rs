@@ -1,7 +1,7 @@
 //! The faults of a cluster, in sentences for people: `orbweb status` shows all, and `orbweb top` the gravest.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::{NodeReport, NodeState, ServingState};
+use crate::api::{MissingSlots, NodeReport, NodeState, ServingState};
 use crate::protocol::ids::NodeName;
 
 /// A disk that is behind for so many seconds doesn't keep up.
@@ -17,6 +17,7 @@ const ALONE: &str = "all is well: one node serves alone, so there are no copies"
 pub(super) fn faults(nodes: &[NodeReport]) -> Vec<String> {
     let each = |find: fn(&NodeReport) -> Option<String>| nodes.iter().filter_map(find);
     let mut found: Vec<String> = each(silent).chain(missing(nodes)).collect();
+    found.extend(missing_values(nodes).map(|(what, remedy)| format!("{what}: {remedy}")));
     found.extend(each(refuses).chain(each(astray)));
     found.extend(each(disk).chain(each(memory)).chain(each(fewer_copies)).chain(each(lacking)));
     for node in nodes {
@@ -56,6 +57,21 @@ fn missing(nodes: &[NodeReport]) -> impl Iterator<Item = String> {
     gone.map(|name| format!("{name} is gone without having left: start it again"))
 }
 
+/// The slots of all nodes whose latest values are with missing nodes: each fault with its remedy.
+pub(super) fn missing_values(nodes: &[NodeReport]) -> impl Iterator<Item = (String, &'static str)> {
+    let sum = MissingSlots::sum(nodes.iter().filter_map(|node| node.missing_values.as_ref()));
+    let names = sum.names();
+    let waiting = slots(sum.waiting).map(|slots| {
+        let remedy = "bring the nodes back, or accept the loss with `orbweb give-up-values`";
+        (format!("the values of {slots} are refused and wait for {names}"), remedy)
+    });
+    let abandoned = slots(sum.abandoned).map(|slots| {
+        let remedy = "bring the nodes back, or end this warning with `orbweb give-up-values`";
+        (format!("{slots} went on without the latest values, which are on {names}"), remedy)
+    });
+    waiting.into_iter().chain(abandoned)
+}
+
 fn refuses(node: &NodeReport) -> Option<String> {
     let refuses = node.state == NodeState::Up && node.serving == ServingState::No;
     refuses.then(|| format!("{} refuses clients, because it sees too few nodes", node.name))
@@ -93,7 +109,8 @@ fn lacking(node: &NodeReport) -> Option<String> {
     Some(format!("{name} has too few copies of {lacking}: {next}"))
 }
 
-fn slots(number: u32) -> Option<String> {
+/// A number of slots in words; `None` for 0.
+pub(super) fn slots(number: u32) -> Option<String> {
     match number {
         0 => None,
         1 => Some("1 slot".to_owned()),

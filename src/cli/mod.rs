@@ -19,6 +19,7 @@ mod demo;
 mod doctor;
 mod drain;
 mod flags;
+mod give_up_values;
 mod owner;
 mod papers;
 mod publish;
@@ -71,6 +72,8 @@ enum CliCommand {
     Top(top::TopFlags),
     /// Make a node leave its cluster, and wait until it is gone; exit code 0 = others took over all it had
     Drain(drain::DrainFlags),
+    /// Let slots that wait for missing replicas go on without their latest values
+    GiveUpValues(give_up_values::GiveUpFlags),
     /// Show which node owns a user or channel
     Owner(owner::OwnerFlags),
     /// Find faults in the configuration and the cluster, and say what to do; exit code 0 = none found
@@ -134,6 +137,9 @@ fn execute(cli: Cli, around: &Surroundings, out: &mut dyn Write) -> Exit {
         Some(CliCommand::Status(flags)) => status::status(&flags, around, out),
         Some(CliCommand::Top(flags)) => top::top(&flags, around, out),
         Some(CliCommand::Drain(flags)) => drain::drain(&flags, around, out),
+        Some(CliCommand::GiveUpValues(flags)) => {
+            give_up_values::give_up_values(&flags, around, out)
+        }
         Some(CliCommand::Owner(flags)) => owner::owner(&flags, around, out),
         Some(CliCommand::Doctor(flags)) => doctor::doctor(&flags, around, out),
         Some(CliCommand::Publish(flags)) => publish::publish(&flags, around, out),

@@ -18,6 +18,7 @@ mod config;
 mod doctor;
 mod leaving;
 mod manual;
+mod missing_values;
 mod token;
 
 const HMAC: &str = "0123456789abcdef0123456789abcdef";

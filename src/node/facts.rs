@@ -16,7 +16,7 @@ use super::metrics::NodeMetrics;
 use super::self_check::SelfCheck;
 use super::wiring::Ground;
 use crate::api::question::{Answers, AskedNodes, ClusterQuestion};
-use crate::api::{Departure, Located, NodeFacts, NodeRef, NodeReport, NodeState};
+use crate::api::{Departure, Located, MissingSlots, NodeFacts, NodeRef, NodeReport, NodeState};
 use crate::data_dir::health::Health;
 use crate::data_dir::lived::Lived;
 use crate::delivery::event::CoreStatus;
@@ -327,6 +327,7 @@ impl NodeFacts for LocalFacts {
             slots_under_replicated: status.copies.under_replicated,
             slots_unrepaired: status.copies.unrepaired,
             slots_astray: status.copies.astray,
+            missing_values: MissingSlots::of(status.missing_values.clone()),
             changes_uncommitted: status.copies.uncommitted,
             links: links.len() as u32,
             link_versions,

@@ -6,13 +6,17 @@ use bytes::Bytes;
 
 use super::neighbours::Neighbours;
 use crate::api::question::{ClusterQuestion, NodeKnowledge, SubscribedClient, UserIncident};
-use crate::api::{Departure, DepartureStage};
+use crate::api::{Departure, DepartureStage, MissingSlots};
+use crate::delivery::event::Event;
+use crate::engine::Visitor;
 use crate::gateway::{Attendance, GatewayStats};
+use crate::mailbox::CoreSender;
 use crate::memory::{Memory, MemoryPart};
 use crate::ports::{PortProtocol, Ports};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::NodeName;
 use crate::upkeep::chronicle::Chronicle;
+use crate::upkeep::missing_values;
 use crate::upkeep::surveyor::Surveyor;
 use crate::upkeep::token_keys::PublishedKeys;
 
@@ -24,6 +28,8 @@ const UNKNOWN: &[u8] = b"null";
 /// See the module.
 pub(super) struct Informant {
     pub(super) node: NodeName,
+    pub(super) core: CoreSender,
+    pub(super) visitor: Visitor,
     pub(super) gateway: Arc<GatewayStats>,
     pub(super) attendance: Attendance,
     pub(super) neighbours: Neighbours,
@@ -67,6 +73,16 @@ impl Informant {
         known
     }
 
+    /// Lets the slots go on that wait for missing replicas, and returns them. `None` if the cores have ended.
+    async fn give_up_values(&self) -> Option<MissingSlots> {
+        let missing = self.visitor.visit(|core, _| core.ownership().missing_values()).await?;
+        // Without the event, a claim that begins just now keeps waiting for its answers.
+        let Some(slots) = MissingSlots::of(missing) else { return Some(MissingSlots::default()) };
+        self.core.push(Event::GiveUpValues).await.ok()?;
+        missing_values::log_given_up(&slots);
+        Some(slots)
+    }
+
     /// The answer in JSON to a question in JSON.
     pub(super) async fn answer(&self, question: &[u8]) -> Bytes {
         let short = question.get(..question.len().min(QUESTION_BYTES_MAX));
@@ -83,6 +99,7 @@ impl Informant {
                 self.departure.reach(DepartureStage::Asked);
                 serde_json::to_vec(&true)
             }
+            Some(ClusterQuestion::GiveUpValues) => serde_json::to_vec(&self.give_up_values().await),
             None => Ok(UNKNOWN.to_vec()),
         };
         answer.unwrap_or_else(|_| UNKNOWN.to_vec()).into()

@@ -85,6 +85,8 @@ impl NodeMetrics {
         add("slot", "under_replicated", true, cores.copies.under_replicated.into());
         add("slot", "unrepaired", true, cores.copies.unrepaired.into());
         add("slot", "astray", true, cores.copies.astray.into());
+        add("slot", "values_waiting", true, cores.missing_values.waiting.into());
+        add("slot", "values_abandoned", true, cores.missing_values.abandoned.into());
         add("copy", "pulled", false, cores.counts.copied);
         add("copy", "spares", false, cores.counts.spares);
         add("change", "uncommitted", true, cores.copies.uncommitted);

@@ -352,7 +352,7 @@ fn inform<L: Listener>(ground: &Ground, node: &mut Node<L>, facts: &LocalFacts, 
     facts.set_gateway(gateway.clone(), memory.clone(), chronicle.clone());
     let surveyor = Surveyor {
         node: name.clone(),
-        visitor,
+        visitor: visitor.clone(),
         search: node.gateway.search(),
         gateway: gateway.clone(),
         chronicle: chronicle.clone(),
@@ -361,6 +361,8 @@ fn inform<L: Listener>(ground: &Ground, node: &mut Node<L>, facts: &LocalFacts, 
     };
     facts.set_informant(Informant {
         node: name.clone(),
+        core: ground.core.clone(),
+        visitor,
         gateway: gateway.clone(),
         attendance: node.gateway.attendance(),
         neighbours: Neighbours(node.peers.clone().zip(snapshots.clone())),

@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::enough::Stable;
+use super::missing_values::MissingValuesLog;
 use super::shortage::{Notice, Shortage};
 use crate::delivery::event::{CoreStatus, Event};
 use crate::engine::LinkNews;
@@ -78,6 +79,7 @@ impl OutlookTask {
 
     /// Runs until membership or the cores end. It keeps `outage` up to date for the store.
     pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>, outage: Arc<Outage>) {
+        let mut missing_values = MissingValuesLog::default();
         let mut again = interval(LOOK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         snapshots.mark_changed(); // the first one names the seeds
@@ -118,6 +120,7 @@ impl OutlookTask {
             outage.observe(snapshot.me.incarnation, &outlook, now);
             let notices = self.shortage.observe(outlook.serving, status.copies, now);
             notices.into_iter().for_each(Notice::log);
+            missing_values.observe(&status.missing_values, now);
         }
     }
 

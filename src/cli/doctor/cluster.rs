@@ -7,7 +7,7 @@ use humantime_serde::re::humantime::format_duration;
 
 use super::Diagnosis;
 use crate::api::{Checkup, ClosedPorts, ClosedWay, NodeReport, NodeState, ServingState};
-use crate::cli::cluster_faults::BEHIND_S;
+use crate::cli::cluster_faults::{BEHIND_S, missing_values};
 
 /// Clocks that differ by more make tokens end early or late.
 const CLOCKS_MS: u64 = 2_000;
@@ -27,6 +27,7 @@ pub(super) struct Check {
 /// All rules, the gravest first.
 pub(super) const CHECKS: &[Check] = &[
     Check { about: "nodes", sound: "all answer and serve", find: nodes },
+    Check { about: "values", sound: "no slot misses its replicas", find: values },
     Check { about: "links", sound: "every node reaches every other", find: links },
     Check { about: "lifelines", sound: "TCP gets through, too", find: lifelines },
     Check {
@@ -65,6 +66,10 @@ fn nodes(nodes: &[NodeReport]) -> Vec<Diagnosis> {
         }
     };
     nodes.iter().filter_map(fault).collect()
+}
+
+fn values(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    missing_values(nodes).map(|(what, remedy)| Diagnosis::new(what, remedy)).collect()
 }
 
 /// Two nodes need one link, whichever of them has dialled.

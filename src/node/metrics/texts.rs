@@ -51,6 +51,8 @@ claim_begun: Claims begun, each of many slots. Steady growth: nodes come and go 
 slot_under_replicated: Owned slots with too few copies. Above 0 for minutes: a further death loses data
 slot_unrepaired: Slots whose missing copies are being made, because there are enough nodes. Above 0 for minutes: nodes are overloaded
 slot_astray: Slots of others whose latest data may be here alone. Above 0: don't stop this node
+slot_values_waiting: Owned slots whose values are refused because their replicas are missing. Above 0 for long: start the nodes that orbweb status names, or run orbweb give-up-values
+slot_values_abandoned: Slots that have gone on without their latest values. Above 0: start the nodes that orbweb status names, or run orbweb give-up-values
 copy_pulled: Whole copies of slots that this node has fetched. Growth while no node comes or goes: nodes lose sight of each other
 copy_spares: Times that another node stood in for a silent follower. Growing: a node is overloaded
 change_uncommitted: Changes that too few nodes hold yet. Growing: followers are slow or away
