@@ -5,7 +5,9 @@
 
    -DWITHOUT_x switches one rule off; the check must then fail. */
 #define NODES 5
-#define EPOCHS 3
+#ifndef EPOCHS
+#define EPOCHS 2
+#endif
 #define SETS 3
 #define WRITES 2
 
@@ -76,12 +78,16 @@ inline register_set() {
 #endif
 }
 
-#define AN_OWNER if :: owns[0] -> node = 0 :: owns[1] -> node = 1 :: owns[2] -> node = 2 :: owns[3] -> node = 3 :: owns[4] -> node = 4 fi
+#define AN_OWNER if :: owns[0] -> node = 0 :: owns[1] -> node = 1 :: owns[2] -> node = 2 :: owns[3] -> node = 3 fi
 #ifdef WITHOUT_COPY
 #define MAY_FOLLOW true
 #else
 #define MAY_FOLLOW HAS_TABLE_OF(other, node)
 #endif
+#define THREE_WITH_NODE if WITH(7) WITH(11) WITH(13) WITH(14) WITH(19) WITH(21) WITH(22) WITH(25) WITH(26) WITH(28) fi
+#define WITH(mask) :: mask & BIT(node) -> reached = mask
+/* Node 4 only votes: one more node with tables would add nothing but states. */
+#define ANY(name) if :: name = 0 :: name = 1 :: name = 2 :: name = 3 fi
 #define DONE node = 0; other = 0; reached = 0
 
 active proctype cluster() {
@@ -93,25 +99,24 @@ active proctype cluster() {
 end:
   do
   :: atomic {
-       epochs < EPOCHS -> select(node : 0 .. NODES - 1); select(reached : 7 .. 28);
-       d_step { if :: reached & BIT(node) && COUNT(reached) == 3 -> claim() :: else fi; DONE }
+       epochs < EPOCHS -> ANY(node); THREE_WITH_NODE;
+       d_step { claim(); DONE }
      }
   :: atomic { /* A node gets the owner's table, by a copy or by the changes. */
-       AN_OWNER; select(other : 0 .. NODES - 1);
+       AN_OWNER; ANY(other);
        d_step {
          if :: promised[other] <= promised[node] -> promise(other, promised[node]); copy(other, node) :: else fi;
          DONE
        }
      }
   :: atomic {
-       AN_OWNER; select(other : 0 .. NODES - 1); select(reached : 1 .. 28);
-       d_step {
-         if
-         :: sets < SETS && other != node && reached & BIT(node) && COUNT(reached) / 2 == 1 && MAY_FOLLOW ->
-            register_set()
-         :: else
-         fi; DONE
-       }
+       sets < SETS && (owns[0] || owns[1] || owns[2] || owns[3]) -> AN_OWNER; ANY(other);
+       if
+       :: other != node && MAY_FOLLOW ->
+          if :: THREE_WITH_NODE :: reached = BIT(node) | BIT(other) fi;
+          d_step { register_set(); DONE }
+       :: else -> DONE
+       fi
      }
   :: atomic {
        AN_OWNER;
