@@ -1,0 +1,117 @@
+"""With `partition = "majority"`, slots whose replicas are all missing refuse their values, and the cluster says so."""
+
+import asyncio
+import contextlib
+from typing import Any
+
+import pytest
+from harness import API_KEY, Cluster, Node, eventually
+from harness.node import orbweb
+from harness.redis import RedisClient, RedisError, redis_cluster
+
+# With two copies on five nodes, one key in ten has both on a given pair.
+KEYS = [f"key:{n}" for n in range(200)]
+COMMAND = "orbweb give-up-values"
+
+
+async def test_slots_wait_for_their_replicas_until_these_return_or_are_given_up() -> None:
+    async with redis_cluster(5, peers=True, args=("--set", "partition=majority")) as c:
+        asked, rest, stopped = c[0], c.nodes[:3], c.nodes[3:]
+
+        async def all_written() -> bool:
+            return await send(asked, [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)
+
+        await eventually(all_written)
+        assert "nothing was changed" in await run(asked, "give-up-values")
+
+        refused = await stop(c, stopped)
+        for words in (("MGET", *KEYS), ("KEYS", "*"), ("DBSIZE",), ("SCAN", 0, "COUNT", 1000)):
+            [answer] = await send(asked, [words])
+            assert is_refusal(answer), (words[0], answer)
+        [answer] = await send(asked, [("SET", refused[0], "another", "NX")])
+        assert is_refusal(answer), answer
+        assert (await asked.post("value_get", key=refused[0]))["error"]["code"] == 509
+
+        async def reported() -> bool:
+            slots = sum([int(await node.counter("orbweb_slot_values_waiting")) for node in rest])
+            for command in ("status", "doctor"):
+                said = await run(asked, command)
+                assert f"the values of {slots} slots are refused and wait for n4, n5" in said and COMMAND in said, said
+            return any("values.waiting" in line and "n4, n5" in line and COMMAND in line for line in logs(rest))
+
+        await eventually(reported, what="metrics, status, doctor and log report the slots")
+
+        for node in stopped:
+            node.resume()
+        for node in c:
+            await eventually(lambda node=node: has_all(node), what=f"{node.name} has all values")
+        await eventually(lambda: any("values.resolved" in line for line in logs(rest)))
+        await c.whole()
+        assert COMMAND not in await run(asked, "status")
+
+        refused = await stop(c, stopped)
+        said = await run(asked, "give-up-values")
+        assert "waited for n4, n5: the latest values are lost unless a replica returns" in said, said
+
+        async def goes_on() -> bool:
+            values = dict(zip(KEYS, await send(asked, [("GET", key) for key in KEYS]), strict=True))
+            for key, value in values.items():
+                assert value == key.encode() or (value is None and key in refused), (key, value)
+            return await send(asked, [("SET", refused[0], "new")]) == ["OK"] and COMMAND not in await run(asked, "status")
+
+        await eventually(goes_on, what="the slots go on")
+
+
+async def stop(c: Cluster, nodes: list[Node]) -> list[str]:
+    """Stops the nodes, and returns the keys that wait for them once all other keys are served."""
+    await eventually(lambda: has_all(c[0]))
+    keys = [await c.key(node) for node in nodes]
+    for node in nodes:
+        node.pause()
+
+    async def taken_over() -> bool:
+        owners = {await other.owner(key) for other in c if other not in nodes for key in keys}
+        return not owners & {node.name for node in nodes}
+
+    await eventually(taken_over, what="the stopped nodes are out of all views")
+    last = []
+
+    async def same_refusals() -> bool:
+        values = await read(c[0])
+        before, last[:] = list(last), [key for key in KEYS if is_refusal(values[key])]
+        are_waiting = all("replicas" in values[key].text for key in last)
+        return are_waiting and before == last and 0 < len(last) < len(KEYS) / 2
+
+    await eventually(same_refusals, what="only some keys are refused", poll=1)
+    return last
+
+
+async def read(node: Node) -> dict[str, Any]:
+    """Reads all keys. A wrong value fails the test at once."""
+    values = dict(zip(KEYS, await send(node, [("GET", key) for key in KEYS]), strict=True))
+    wrong = {key: value for key, value in values.items() if value != key.encode() and not is_refusal(value)}
+    if wrong:
+        pytest.fail(f"{node.name} answers {wrong}")
+    return values
+
+
+async def has_all(node: Node) -> bool:
+    return not any(is_refusal(value) for value in (await read(node)).values())
+
+
+async def send(node: Node, commands: list[tuple[str | int, ...]]) -> list[Any]:
+    with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+        return await client.pipeline(commands)
+
+
+async def run(node: Node, command: str) -> str:
+    done = await asyncio.to_thread(orbweb, command, "--node", node.http, "--api-key", API_KEY, check=False)
+    return done.stdout + done.stderr
+
+
+def is_refusal(answer: object) -> bool:
+    return isinstance(answer, RedisError) and answer.text.startswith("TRYAGAIN ")
+
+
+def logs(nodes: list[Node]) -> list[str]:
+    return [line for node in nodes for line in node.log.splitlines()]
