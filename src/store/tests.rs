@@ -29,6 +29,12 @@ fn owner() -> SharedCore {
         Outlook { view, placement, planned, live, names, copies: 1, serving, ..Outlook::default() };
     core.handle(Event::Outlook(outlook.into()), Millis(0), &mut Vec::new());
     core.handle(Event::Tick, NOW, &mut Vec::new());
+    // Slots get their replica sets with the first request about values.
+    let (id, channel) = (RequestId { shard: ShardId(0), number: 1 }, Channel::of_anonymous());
+    let ask = Ask::Read(Query::Values(ValueQuery::Read(deletion().key)));
+    let request = Request { id, channel, options: ChannelOptions::default(), ask };
+    core.handle(Event::Request(request), NOW, &mut Vec::new());
+    core.handle(Event::Tick, NOW, &mut Vec::new());
     SharedCore::new(core.into())
 }
 

@@ -96,7 +96,7 @@ async fn a_wrong_call_is_told_its_fault_and_changes_nothing() {
         assert!(refusal.0 == code && refusal.1.contains(said), "{refusal:?}, not {said}");
     }
     tell(&node, &[("get", json!({}), json!({"found": false}))]).await;
-    assert_eq!(node.refused("value_get", json!({"key": "silent"})).await.0, 100);
+    assert_eq!(node.refused("value_get", json!({"key": "silent"})).await.0, 509);
     let full = node.refused("value_get", json!({"key": "full"})).await;
     assert_eq!(full.0, u64::from(ErrorCode::NoMemory.code()));
 }
