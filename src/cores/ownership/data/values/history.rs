@@ -49,14 +49,16 @@ impl ValueHistory {
         self.epochs.iter().rev().find(|it| it.epoch() == epoch).map_or(0, |it| it.last)
     }
 
-    /// This history has all changes of `other` from before this term. Terms of histories that share no origin say
-    /// nothing about each other.
+    /// This history has all changes of `other` from before this term. A change may stem from any origin of `other`, and
+    /// terms of different origins say nothing about each other.
     pub(super) fn horizon_for(&self, other: &Self) -> u64 {
-        let shared = self.origins.iter().filter(|origin| other.has_origin(origin.id));
-        shared.map(|origin| origin.horizon).max().unwrap_or(0)
+        let horizon = |theirs: &HistoryOrigin| {
+            self.origins.iter().find(|ours| ours.id == theirs.id).map_or(0, |ours| ours.horizon)
+        };
+        other.origins.iter().map(horizon).min().unwrap_or(0)
     }
 
-    pub(super) fn has_origin(&self, id: u64) -> bool {
+    fn has_origin(&self, id: u64) -> bool {
         self.origins.iter().any(|origin| origin.id == id)
     }
 
@@ -85,7 +87,7 @@ impl ValueHistory {
         // The other history no longer names the changes before its horizon, so they can't be compared one by one.
         let reaches = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
         other.origins.iter().all(|origin| self.has_origin(origin.id))
-            && other.horizon_for(self) <= reaches
+            && other.horizon_for(other) <= reaches
             && other.epochs.iter().all(has)
     }
 

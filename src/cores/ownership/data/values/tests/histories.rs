@@ -108,3 +108,14 @@ fn changes_wait_for_the_table_that_they_continue() {
     merge(&mut follower, &snapshot);
     assert!(follower == owner && follower.state(&key(3), NOW).value.is_some());
 }
+
+#[test]
+fn a_late_origin_does_not_hide_earlier_changes_of_another_one() {
+    let (mut one, mut longer) = (taken_over(&ValueTable::default(), 3), first());
+    write(&mut one, &[(4, true)], true);
+    write(&mut longer, &[(3, true)], true);
+    let mut other = one.clone();
+    merge(&mut one, &first());
+    merge(&mut other, &longer);
+    assert_eq!(keys_after_merging(&one, &other), [1, 2, 3, 4]);
+}
