@@ -144,8 +144,10 @@ impl Ownership {
     pub fn send_gathered(&mut self, now: Millis, out: &mut Out) {
         self.review_replicas(now, out);
         self.slots.send_tails(&mut self.node.context(now, out));
-        if std::mem::take(&mut self.node.agenda.is_urgent) {
-            self.slots.ask_to_follow(&self.pulls.served, &mut self.node.context(now, out));
+        if !self.node.agenda.urgent.is_empty() {
+            let (urgent, served) =
+                (std::mem::take(&mut self.node.agenda.urgent), &self.pulls.served);
+            self.slots.ask_to_follow_in(urgent, served, &mut self.node.context(now, out));
         }
         self.ask_for_leases(now, out);
         self.node.owed.pay(out);

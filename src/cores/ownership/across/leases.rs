@@ -84,12 +84,17 @@ impl Ownership {
         }
         let mut asked: BTreeMap<Incarnation, Vec<SlotTerm>> = BTreeMap::new();
         let due = std::mem::take(&mut self.node.agenda.unconfirmed);
+        let unanswered = std::mem::take(&mut self.node.agenda.unanswered);
         // A slot may be lost since. Its term is the new owner's by now, and isn't this node's to ask about.
         for slot in due.into_iter().filter(|slot| self.slots.owns(*slot)) {
             let term = self.slots.promised(slot).term;
             let set = self.slots.get(slot).and_then(|it| it.owner()?.values.set.as_deref());
             let followers = set.iter().flat_map(|set| &set.replicas).map(|it| it.incarnation);
-            let witnesses = self.node.outlook.witnesses(self.node.me, slot).chain(followers);
+            // A majority can confirm in place of a silent replica.
+            let asks_all = set.is_some() && unanswered.contains(&slot);
+            let others = self.node.outlook.live.iter().copied().take_while(|_| asks_all);
+            let witnesses =
+                self.node.outlook.witnesses(self.node.me, slot).chain(followers).chain(others);
             for node in witnesses.filter(|node| *node != self.node.me).collect::<BTreeSet<_>>() {
                 asked.entry(node).or_default().push(SlotTerm { slot, term });
             }
@@ -117,6 +122,7 @@ impl Ownership {
             if owned.lease.was_asked_lately(now) {
                 self.node.agenda.confirming.insert(slot);
             } else if owned.lease.give_up() && self.node.parked.waits(slot) {
+                self.node.agenda.unanswered.insert(slot);
                 self.serve_parked(slot, now, out);
             }
         }

@@ -1,6 +1,6 @@
 //! Sends followers what they lack of all owned slots, and asks them to pull whole copies. Tells joining nodes when they
 //! have all they need.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::pull::Served;
 use super::slots::Slots;
@@ -149,8 +149,19 @@ impl Slots {
 
     /// Asks followers that have no whole copy to pull one.
     pub(crate) fn ask_to_follow(&mut self, served: &Served, cx: &mut SlotContext<'_>) {
+        let slots = std::mem::take(&mut cx.node.agenda.unfollowed);
+        cx.node.agenda.unfollowed = self.ask_to_follow_in(slots, served, cx);
+    }
+
+    /// The same for some slots. Returns those that still have such followers.
+    pub(crate) fn ask_to_follow_in(
+        &mut self,
+        mut slots: BTreeSet<Slot>,
+        served: &Served,
+        cx: &mut SlotContext<'_>,
+    ) -> BTreeSet<Slot> {
         let mut asked: BTreeMap<Incarnation, Vec<FollowedSlot>> = BTreeMap::new();
-        cx.node.agenda.unfollowed.retain(|slot| {
+        slots.retain(|slot| {
             let sends = |node| served.has(node, *slot, cx.now);
             let Some(mut owned) = self.owned(*slot) else { return false };
             let (term, taken_over) = (owned.term(), owned.notes.values.taken_over);
@@ -162,6 +173,7 @@ impl Slots {
                 cx.out.send(node, Lane::Control, PeerFrame::Follow { slots: slots.to_vec() });
             }
         }
+        slots
     }
 }
 

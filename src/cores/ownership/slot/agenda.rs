@@ -21,8 +21,8 @@ pub(crate) struct Agenda {
     pub(crate) untold: BTreeSet<Slot>,
     /// Slots with followers that have no whole copy.
     pub(crate) unfollowed: BTreeSet<Slot>,
-    /// Whether requests wait for some of these copies, so that followers are asked at once.
-    pub(crate) is_urgent: bool,
+    /// Those for which requests wait, so that their followers are asked at once.
+    pub(crate) urgent: BTreeSet<Slot>,
     /// Slots whose replica sets must be reviewed after this event.
     pub(crate) unreviewed: BTreeSet<Slot>,
     /// Slots whose values wait for replicas. They are reviewed at each tick.
@@ -31,6 +31,8 @@ pub(crate) struct Agenda {
     pub(crate) unconfirmed: BTreeSet<Slot>,
     /// Slots for which others were asked to do so, and may have to be asked again.
     pub(crate) confirming: BTreeSet<Slot>,
+    /// Slots that got too few confirmations. If they have replicas, all nodes are asked next.
+    pub(crate) unanswered: BTreeSet<Slot>,
     /// Slots with an audience.
     pub(crate) heard: BTreeSet<Slot>,
     /// Slots that may have events to tell.

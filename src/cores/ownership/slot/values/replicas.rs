@@ -197,7 +197,7 @@ impl OwnedValues<'_, '_> {
         let log = self.0.log_mut().filter(|log| is_awaited || log.first_of_values(0).is_some());
         if log.is_some_and(|log| log.hurry_followers(required, cx.now)) {
             cx.node.agenda.unfollowed.insert(slot);
-            cx.node.agenda.is_urgent = true;
+            cx.node.agenda.urgent.insert(slot);
         }
     }
 
