@@ -78,7 +78,7 @@ impl Ownership {
     pub(crate) fn renew_registrations(&mut self, had_older_nodes: bool) {
         let SlotHost { outlook, registry, agenda, .. } = &mut self.node;
         self.registrations.nodes.retain(|node, _| outlook.lives(*node));
-        if outlook.has_older_nodes {
+        if outlook.has_older_nodes && !had_older_nodes {
             registry.clear();
             self.registrations.has_begun = false;
         }

@@ -122,7 +122,7 @@ impl OwnedValues<'_, '_> {
         }
     }
 
-    fn log(&mut self, change: ValuesCopy, lowest: u64, cx: &mut SlotContext<'_>) {
+    pub(super) fn log(&mut self, change: ValuesCopy, lowest: u64, cx: &mut SlotContext<'_>) {
         let (change, (_, index)) = (Arc::new(change), self.0.notes.peek_index(self.0.epoch));
         let link = self.table().next_link(index).filter(|_| !cx.node.outlook.has_older_nodes);
         let place = ChangePlace::Values(WaitingValues::new(change.clone(), index));

@@ -15,7 +15,7 @@ use crate::ownership::slot::log::Follower;
 use crate::ownership::slot::owned::Owned;
 use crate::ownership::slot::replication::SILENT_FOLLOWER_MS;
 use crate::protocol::ids::{Incarnation, NodeId};
-use crate::protocol::peer::{Change, ReplicaSet};
+use crate::protocol::peer::{Change, ReplicaSet, ValuesCopy};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 
@@ -207,6 +207,8 @@ impl OwnedValues<'_, '_> {
         *notes = ValueNotes { source: ValueSource::Unregistered, ..ValueNotes::default() };
         if self.table().has_history() {
             self.0.hold(&mut cx.node.held).values.drop_history();
+            // A change without a link has the followers drop theirs, too.
+            self.log(ValuesCopy::new(self.0.epoch), 0, cx);
             self.log_taken_over(cx);
         }
     }
