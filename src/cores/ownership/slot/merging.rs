@@ -31,7 +31,8 @@ impl SlotState {
         let streams = copy.streams.iter().map(|stream| &stream.channel);
         let users = copy.users.iter().map(|user| &user.user);
         let channels: Vec<Channel> = streams.chain(users).cloned().collect();
-        let owner = self.promised().owner == from;
+        let promised = self.promised();
+        let owner = promised.owner == from;
         // The disk knows less of what is committed, and may lack early changes. So it could merge two tables differently.
         let has_table = copy.rare.as_ref().is_some_and(|rare| rare.table_part.is_some());
         let table = self.holding().map(|holding| &holding.values).filter(|_| has_table);
@@ -41,7 +42,10 @@ impl SlotState {
         node.journal.copy(&copy, owner);
         let holding = self.hold(&mut node.held);
         let (before, bytes) = (holding.digest(), holding.bytes());
-        let whole = holding.merge_from(copy, owner, now);
+        let fits = holding.merge_from(copy, owner, now);
+        // The owner's changes must continue its table.
+        let has_gap = owner && has_table && holding.values.early_epoch() == Some(promised);
+        let whole = fits && !has_gap;
         node.memory.usage.note(holding, bytes);
         MergedCopy {
             changed: holding.digest() != before,

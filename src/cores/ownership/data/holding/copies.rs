@@ -127,8 +127,6 @@ impl Holding {
         match (values, table_part) {
             (Some(values), Some(TablePart::Last(version))) => {
                 self.values.merge_table(&values, version, now);
-                // The owner's changes must continue its copy.
-                whole &= !(owner && self.values.has_early_changes());
             }
             (Some(values), None) => self.values.merge_part(&values, now),
             // `Pieces` joins the parts of a table.

@@ -80,8 +80,9 @@ impl ValueTable {
             return self.merge_by_stamps(change, lowest, now);
         };
         let last = self.history.as_ref().map(|history| history.last(change.epoch));
+        let continues = last.is_some_and(|last| (link.follows..link.index).contains(&last));
         match &mut self.history {
-            Some(history) if change.epoch == self.epoch && last == Some(link.follows) => {
+            Some(history) if change.epoch == self.epoch && continues => {
                 history.add(Stamp { epoch: change.epoch, index: link.index });
                 self.merge_by_stamps(change, lowest, now);
             }
@@ -102,6 +103,11 @@ impl ValueTable {
     /// Whether changes have come that don't continue the table.
     pub fn has_early_changes(&self) -> bool {
         self.early.is_some()
+    }
+
+    /// The epoch of these changes.
+    pub fn early_epoch(&self) -> Option<Epoch> {
+        self.early.as_ref()?.changes.back().map(|(change, ..)| change.epoch)
     }
 
     /// From now on, the table is merged by stamps alone, as nodes of version 4 do it.
