@@ -1,5 +1,5 @@
-//! Judges what the clients of a plan saw. Linearizability is demanded as far as it is promised for what was observed.
-//! The other checks apply with any setting and any split.
+//! Judges what the clients of a plan saw. Linearizability and whole transactions are demanded as far as they are
+//! promised for what was observed. The other checks apply with any setting and any split.
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
@@ -44,7 +44,9 @@ pub(super) fn judge(seen: &Observation) -> Anomalies {
         };
         note(anomaly, seen.slot.check(history));
     }
-    note(Anomaly::HalfTransaction, check_transfers(seen));
+    if !seen.slot.may_have_forked() {
+        note(Anomaly::HalfTransaction, check_transfers(seen));
+    }
     if !seen.slot.was_lost() {
         note(Anomaly::DeletedValueIsBack, check_deleted(seen));
         note(Anomaly::ValueIsLost, check_kept(seen));

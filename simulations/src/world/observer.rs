@@ -22,6 +22,8 @@ pub(crate) struct SlotRecord {
     holders: BTreeSet<usize>,
     /// Nodes that may have some values.
     copies: BTreeSet<usize>,
+    /// Processes that have seen a holder, and so know which nodes are replicas.
+    informed: BTreeSet<Incarnation>,
     /// The times when the last holder lost its data.
     losses: Vec<u64>,
     /// From this time on, values needn't be linearizable: two parts have served, or one without a holder, or
@@ -35,9 +37,14 @@ impl SlotRecord {
         !self.losses.is_empty()
     }
 
+    /// Whether two histories may have been written, which are merged key by key.
+    pub(crate) fn may_have_forked(&self) -> bool {
+        self.weak_since.is_some()
+    }
+
     /// Whether values must behave as one copy that has lost nothing.
     pub(crate) fn is_strict(&self) -> bool {
-        self.weak_since.is_none() && !self.was_lost()
+        !self.may_have_forked() && !self.was_lost()
     }
 
     /// Checks that a history is linearizable for as long as that is promised.
@@ -69,6 +76,8 @@ impl World {
         for slot in (0..self.swarm.slots).map(Slot) {
             let mut record = self.observer.slots.remove(&slot).unwrap_or_default();
             record.copies.extend(self.copies_of(slot));
+            let informed = self.nodes.values().filter(|node| self.sees_one(node, &record.holders));
+            record.informed.extend(informed.map(|node| node.id.incarnation));
             let owners = self.nodes.values().filter(|node| node.core.ownership().owns(slot));
             let owners: Vec<&Node> = owners.filter(|owner| self.is_latest(owner, slot)).collect();
             let serving = owners.iter().filter(|owner| self.serves(owner)).count();
@@ -82,7 +91,8 @@ impl World {
                     continue;
                 };
                 let part = self.parts.of(owner.number);
-                record.holders.retain(|number| self.parts.of(*number) != part);
+                // Only with the default can another part have a history of its own.
+                record.holders.retain(|it| !self.swarm.majority && self.parts.of(*it) != part);
                 record.holders.extend(holders);
             }
             self.observer.slots.insert(slot, record);
@@ -118,10 +128,13 @@ impl World {
         self.serves(node) && self.may_lack_values(node, record)
     }
 
-    /// Whether a node sees no holder, and may go on all the same. Only the default allows that.
+    /// Whether a node sees no holder, and may go on all the same. The default allows that, and a majority
+    /// does it if all of its processes are new.
     fn may_lack_values(&self, node: &Node, record: &SlotRecord) -> bool {
         let begins_anew = record.holders.is_empty() && !self.parts.is_split();
-        !self.swarm.majority && !begins_anew && !self.sees_one(node, &record.holders)
+        let mut informed = record.informed.iter().filter(|it| self.nodes.contains_key(it));
+        let waits = self.swarm.majority && informed.any(|it| self.hears(node.id.incarnation, *it));
+        !waits && !begins_anew && !self.sees_one(node, &record.holders)
     }
 
     /// The owner and its followers, if they have all that it has.
