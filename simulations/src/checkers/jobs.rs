@@ -13,9 +13,9 @@ pub(crate) struct QueuedJobs {
     /// When each was acknowledged.
     pub(crate) acknowledged: BTreeMap<u64, u64>,
     given: BTreeSet<u64>,
-    /// When the worker that got a job last had asked for it. An owner that was cut off may bring a job back under another
-    /// key.
-    lent: BTreeMap<ValueKey, u64>,
+    /// When the worker that got a job last had asked for it, and when it got it. An owner that was cut off may bring a job
+    /// back under another key.
+    lent: BTreeMap<ValueKey, (u64, u64)>,
 }
 
 impl QueuedJobs {
@@ -29,8 +29,10 @@ impl QueuedJobs {
     ) -> anyhow::Result<()> {
         let job = payload(&lent.bytes)?;
         self.given.insert(job);
-        let lent =
-            self.lent.insert(lent.key.clone(), asked).filter(|before| now < before + JOB_LENT_MS);
+        // A node that was paused may pass on a job whose loan had ended before the other one began.
+        let overlaps =
+            |(other, got): &(u64, u64)| now < other + JOB_LENT_MS && *got < asked + JOB_LENT_MS;
+        let lent = self.lent.insert(lent.key.clone(), (asked, now)).filter(overlaps);
         ensure!(
             lent.is_none() || !strict,
             "I19: job {job} was lent at {lent:?} and is given again"
