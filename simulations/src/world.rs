@@ -502,10 +502,15 @@ impl World {
         self.advance(self.swarm.faulty_ms + RESTART_MS)?;
         let until = self.calm_at() + SETTLED_MS;
         self.advance(until - CONVERGING_MS)?;
+        self.converge_until(until).with_context(|| format!("{SETTLED_MS} ms after faults stopped"))
+    }
+
+    /// Runs until the nodes have converged, and fails if they haven't by this time.
+    fn converge_until(&mut self, until: u64) -> anyhow::Result<()> {
         while self.now < until && self.check_converged().is_err() {
             self.advance(self.now + CONVERGED_LOOK_MS)?;
         }
-        self.check_converged().with_context(|| format!("{SETTLED_MS} ms after faults stopped"))
+        self.check_converged()
     }
 
     /// Whether every slot is where it belongs, with its copies.
@@ -522,7 +527,8 @@ impl World {
     }
 
     fn check_end(&mut self) -> anyhow::Result<()> {
-        self.check_converged()?;
+        // An owner may have begun a change of its own a moment ago, such as forgetting a gateway.
+        self.converge_until(self.now + CONVERGING_MS)?;
         self.check_sessions()?;
         self.check_shared()?;
         if let Some(((node, _), asked)) = self.clients.waiting.first_key_value() {

@@ -55,7 +55,12 @@ fn check_copies(
 ) -> anyhow::Result<()> {
     let holder = |node: Incarnation| nodes.iter().find(|(n, _)| *n == node);
     let holders = placement.preference(slot).take(copies.into()).filter_map(holder);
+    let holders: Vec<_> = holders.collect();
+    let tables = holders.iter().filter_map(|(_, core)| core.ownership().holding(slot));
+    let live = tables.flat_map(|it| it.values.copies(Millis(0))).filter(|it| it.value.is_some());
+    let live: BTreeSet<_> = live.map(|it| it.key).collect();
     let held: Vec<(Incarnation, Vec<String>)> = holders
+        .into_iter()
         .map(|(node, core)| {
             let holding = core.ownership().holding(slot);
             let streams = holding.into_iter().flat_map(|holding| holding.streams());
@@ -80,10 +85,13 @@ fn check_copies(
                 format!("{user}: {changes:?}")
             }));
             let values = holding.into_iter().flat_map(|holding| holding.values.copies(Millis(0)));
-            // Each node notices at its own time that a value has ended.
+            // Each node notices at its own time that a value has ended, and forgets its tombstone. The fingerprint says
+            // which changes a table has had.
+            let values = values.filter(|it| live.contains(&it.key));
             let values: BTreeSet<String> =
                 values.map(|it| format!("{:?}: {:?}", it.key, it.stamp)).collect();
             all.extend(values);
+            all.push(format!("values {:x}", holding.map_or(0, |it| it.values.fingerprint())));
             let loose = holding.map_or(0, |holding| holding.loose());
             all.push(format!("{loose} without a place"));
             (*node, all)
