@@ -88,6 +88,7 @@ impl Mesh {
             names: self.cores.keys().map(|node| (*node, id(*node).name)).collect(),
             dead: vec![],
             memberships: None,
+            absent: Vec::new(),
             planned: placement.clone(),
             placement,
             joining: vec![],

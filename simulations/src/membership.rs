@@ -96,6 +96,7 @@ pub(crate) fn outlook(seen: &[Seen], slots: u16, serving: Serving) -> Arc<Outloo
         names: living.map(|seen| (seen.id.incarnation, seen.id.name.clone())).collect(),
         dead: of(State::Dead).map(|seen| seen.id.incarnation).collect(),
         memberships: None,
+        absent: Vec::new(),
         placement: placement(&view, slots),
         planned: placement(&planned, slots),
         joining,

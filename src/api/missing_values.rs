@@ -10,7 +10,6 @@ use super::fields::Params;
 use super::methods::*;
 use super::question::{AskedNodes, ClusterQuestion};
 use crate::ownership::MissingValues;
-use crate::protocol::ids::NodeName;
 
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "give_up_values",
@@ -27,7 +26,7 @@ object! {
     pub MissingSlots, MISSING_SLOTS:
     waiting: u32 = need(Count, "Slots whose values are refused until a replica is back.");
     abandoned: u32 = need(Count, "Slots that have gone on without their latest values.");
-    nodes: Vec<NodeName> = need(List(&Text, MANY), "Their missing replicas.");
+    nodes: Vec<String> = need(List(&Text, MANY), "The nodes that they wait for: names, or addresses of seeds.");
 }
 
 object! {
@@ -59,7 +58,7 @@ impl MissingSlots {
     pub fn names(&self) -> String {
         match self.nodes.is_empty() {
             true => "other nodes".to_owned(),
-            false => self.nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", "),
+            false => self.nodes.join(", "),
         }
     }
 }

@@ -85,6 +85,7 @@ fn outlook(
         names: BTreeMap::new(),
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         memberships: snapshot.memberships.clone(),
+        absent: snapshot.missing_seeds.clone(),
         placement: cache.placement(view, slots),
         planned: cache.placement(&planned, slots),
         view: view.clone(),
@@ -104,17 +105,20 @@ pub struct Lookout {
     last: Option<Arc<Outlook>>,
     partial_since: Option<Millis>,
     older: OlderNodes,
+    /// Members from before all nodes were down that this node hasn't seen since.
+    unseen: BTreeSet<NodeName>,
 }
 
 impl Lookout {
     /// A lookout that has seen nothing yet.
     pub fn new(slots: u16, gate: ServingGate) -> Self {
-        let (cache, older) = Default::default();
-        Self { slots, gate, cache, last: None, partial_since: None, older }
+        let (cache, older, unseen) = Default::default();
+        Self { slots, gate, cache, last: None, partial_since: None, older, unseen }
     }
 
     /// The node begins with the stable membership that it had before all nodes were down.
     pub fn remember(&mut self, stable: BTreeSet<NodeName>) {
+        self.unseen.clone_from(&stable);
         self.gate.remember(stable);
     }
 
@@ -136,7 +140,11 @@ impl Lookout {
             return None;
         }
         let seen = outlook(snapshot, self.slots, repaired, now, &mut self.gate, &mut self.cache);
-        let seen = Outlook { has_older_nodes, ..seen };
+        let mut seen = Outlook { has_older_nodes, ..seen };
+        self.unseen.retain(|name| snapshot.members.iter().all(|member| member.id.name != *name));
+        if seen.memberships.is_some() {
+            seen.absent.extend(self.unseen.iter().map(NodeName::to_string));
+        }
         if self.last.as_ref().is_some_and(|last| is_same(last, &seen)) {
             return None;
         }
@@ -176,6 +184,7 @@ fn is_same(one: &Outlook, other: &Outlook) -> bool {
         && one.has_older_nodes == other.has_older_nodes
         && one.dead == other.dead
         && one.memberships == other.memberships
+        && one.absent == other.absent
 }
 
 #[cfg(test)]

@@ -156,12 +156,14 @@ impl Roster {
         if self.me.facts.awaits != awaits {
             Arc::make_mut(&mut self.me).facts.awaits = awaits;
         }
-        let majority = self.has_majority(now, stalled, &view, &members, inputs.seeds);
+        let missing_seeds = self.missing_seeds(&view, &members, inputs.seeds);
+        let majority = self.has_majority(now, stalled, &view, &members, missing_seeds.len());
         Snapshot {
             me: self.me.id.clone(),
             view,
             majority,
             memberships: self.quorum.as_ref().map(|quorum| quorum.stable().clone()),
+            missing_seeds,
             targets: self.targets(&members, inputs.seeds),
             relays: relays(&self.me.id, &members, inputs.linked),
             seeds: inputs.seeds.addresses.clone(),
@@ -206,6 +208,20 @@ impl Roster {
         }
     }
 
+    /// The seeds that aren't in the view, if `partition` counts them.
+    fn missing_seeds(
+        &self,
+        view: &View,
+        members: &[Arc<LiveMember>],
+        seeds: &Seeds,
+    ) -> Vec<String> {
+        if self.quorum.is_none() {
+            return Vec::new();
+        }
+        let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
+        seeds.missing(self.me.address, &in_view.map(|member| member.address).collect())
+    }
+
     /// Whether `partition` lets this node serve with this view.
     fn has_majority(
         &mut self,
@@ -213,16 +229,13 @@ impl Roster {
         stalled: bool,
         view: &View,
         members: &[Arc<LiveMember>],
-        seeds: &Seeds,
+        missing_seeds: usize,
     ) -> bool {
         let Some(quorum) = &mut self.quorum else { return true };
         let leaving = members.iter().filter(|member| member.facts.state == MemberState::Leaving);
         let leaving: Vec<_> = leaving.map(|member| member.id.name.clone()).collect();
         let gossiped: Vec<_> =
             members.iter().map(|member| (member.id.incarnation, &member.facts.stable)).collect();
-        let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
-        let present: BTreeSet<SocketAddr> = in_view.map(|member| member.address).collect();
-        let missing_seeds = seeds.missing(self.me.address, &present);
         let me = self.me.id.incarnation;
         let sight = QuorumSight {
             me,

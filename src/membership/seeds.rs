@@ -86,13 +86,14 @@ pub struct Seeds {
 }
 
 impl Seeds {
-    /// How many seeds are at none of the `present` addresses, for a node whose address is `own`. A name without an answer
+    /// The seeds that are at none of the `present` addresses, for a node whose address is `own`. A name without an answer
     /// counts as one. A host may have an address of each IP version, so only those of one version count.
-    pub(super) fn missing(&self, own: SocketAddr, present: &BTreeSet<SocketAddr>) -> usize {
+    pub(super) fn missing(&self, own: SocketAddr, present: &BTreeSet<SocketAddr>) -> Vec<String> {
         let is_like_own = |address: &SocketAddr| address.is_ipv4() == own.is_ipv4();
         let all_count = !self.addresses.iter().any(is_like_own);
         let counted = self.addresses.iter().filter(|address| all_count || is_like_own(address));
-        counted.filter(|address| !present.contains(*address)).count() + self.unanswered.len()
+        let missing = counted.filter(|address| !present.contains(*address));
+        missing.map(SocketAddr::to_string).chain(self.unanswered.iter().cloned()).collect()
     }
 
     /// The seeds before any name was looked up.
@@ -205,7 +206,7 @@ mod tests {
         let unanswered = vec!["n4:1".to_owned()];
         let seeds = Seeds { addresses: addresses.to_vec(), foreign: true, unanswered };
         let present = BTreeSet::from([address("10.0.0.2:1")]);
-        assert_eq!(seeds.missing(address("10.0.0.1:1"), &present), 2);
+        assert_eq!(seeds.missing(address("10.0.0.1:1"), &present).len(), 2);
     }
 
     #[test]

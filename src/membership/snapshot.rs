@@ -77,6 +77,8 @@ pub struct Snapshot {
     pub majority: bool,
     /// With `partition = "majority"`, the stable memberships that this node counts.
     pub memberships: Option<BTreeSet<Names>>,
+    /// With `partition = "majority"`, the seeds that aren't in the view.
+    pub missing_seeds: Vec<String>,
     /// The addresses to link with: those of the other live members, of seeds, and of members lost of late.
     pub targets: Vec<Target>,
     /// For each live member without a direct link: the linked peers that can relay to it, the best

@@ -64,6 +64,7 @@ pub(crate) fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
         round_ms: 100,
         majority: true,
         memberships: None,
+        missing_seeds: Vec::new(),
         healthy: true,
         replaced_by: None,
         members,

@@ -198,5 +198,6 @@ fn alone(id: &NodeId, config: &Config) -> Outlook {
         names: [(id.incarnation, id.name.clone())].into(),
         dead: vec![],
         memberships: None,
+        absent: Vec::new(),
     }
 }

@@ -14,6 +14,8 @@ pub(super) struct Majority {
     quorum: Quorum,
     /// The stable memberships of other nodes, as this node last heard them.
     gossiped: BTreeMap<Incarnation, BTreeSet<Names>>,
+    /// The seeds that aren't in the node's view.
+    pub(super) absent: Vec<String>,
 }
 
 impl Majority {
@@ -33,14 +35,15 @@ impl World {
         let news: Vec<_> =
             heard.map(|node| (node, self.nodes[&node].majority.quorum.stable().clone())).collect();
         let Some(node) = self.nodes.get_mut(&me) else { return false };
-        let Majority { quorum, gossiped } = &mut node.majority;
+        let Majority { quorum, gossiped, absent } = &mut node.majority;
         gossiped.extend(news);
         let gossiped: Vec<_> = gossiped.iter().map(|(node, stable)| (*node, stable)).collect();
         let (view, leaving) = (&view(seen), &leaving(seen)[..]);
         let seeds = (0..self.swarm.nodes).filter(|seed| *seed != node.number);
         let seeds = seeds.map(|seed| node_id(seed, 0).name);
-        let missing_seeds =
-            seeds.filter(|seed| view.members().iter().all(|it| it.id.name != *seed)).count();
+        let seeds = seeds.filter(|seed| view.members().iter().all(|it| it.id.name != *seed));
+        *absent = seeds.map(|seed| seed.to_string()).collect();
+        let missing_seeds = absent.len();
         let sight = QuorumSight { me, stalled, view, leaving, missing_seeds, gossiped: &gossiped };
         quorum.observe(Millis(self.now), sight)
     }

@@ -208,13 +208,16 @@ impl World {
         let serving =
             serving(&mut node.gate, &seen, me, (repaired, stalled, majority), Millis(self.now));
         let memberships = self.swarm.majority.then(|| node.majority.memberships());
-        let told = node.core.ownership().outlook().memberships.as_ref();
-        if !changed && node.allowed == Some(serving) && told == memberships {
+        let told = node.core.ownership().outlook();
+        let is_told =
+            told.memberships.as_ref() == memberships && told.absent == node.majority.absent;
+        if !changed && node.allowed == Some(serving) && is_told {
             return Ok(());
         }
         node.allowed = Some(serving);
         let mut outlook = outlook(&seen, self.swarm.slots, serving);
         Arc::make_mut(&mut outlook).memberships = memberships.cloned();
+        Arc::make_mut(&mut outlook).absent.clone_from(&node.majority.absent);
         self.tell(by, Event::Outlook(outlook))
     }
 

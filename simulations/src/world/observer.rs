@@ -22,8 +22,6 @@ pub(crate) struct SlotRecord {
     holders: BTreeSet<usize>,
     /// Nodes that may have some values.
     copies: BTreeSet<usize>,
-    /// Processes that have seen a holder, and so know which nodes are replicas.
-    informed: BTreeSet<Incarnation>,
     /// The times when the last holder lost its data.
     losses: Vec<u64>,
     /// From this time on, values needn't be linearizable: two parts have served, or one without a holder, or
@@ -76,8 +74,6 @@ impl World {
         for slot in (0..self.swarm.slots).map(Slot) {
             let mut record = self.observer.slots.remove(&slot).unwrap_or_default();
             record.copies.extend(self.copies_of(slot));
-            let informed = self.nodes.values().filter(|node| self.sees_one(node, &record.holders));
-            record.informed.extend(informed.map(|node| node.id.incarnation));
             let owners = self.nodes.values().filter(|node| node.core.ownership().owns(slot));
             let owners: Vec<&Node> = owners.filter(|owner| self.is_latest(owner, slot)).collect();
             let serving = owners.iter().filter(|owner| self.serves(owner)).count();
@@ -128,13 +124,10 @@ impl World {
         self.serves(node) && self.may_lack_values(node, record)
     }
 
-    /// Whether a node sees no holder, and may go on all the same. The default allows that, and a majority
-    /// does it if all of its processes are new.
+    /// Whether a node sees no holder, and may go on all the same. Only the default allows that.
     fn may_lack_values(&self, node: &Node, record: &SlotRecord) -> bool {
         let begins_anew = record.holders.is_empty() && !self.parts.is_split();
-        let mut informed = record.informed.iter().filter(|it| self.nodes.contains_key(it));
-        let waits = self.swarm.majority && informed.any(|it| self.hears(node.id.incarnation, *it));
-        !waits && !begins_anew && !self.sees_one(node, &record.holders)
+        !self.swarm.majority && !begins_anew && !self.sees_one(node, &record.holders)
     }
 
     /// The owner and its followers, if they have all that it has.

@@ -23,6 +23,7 @@ use super::slot::out::Out;
 use super::slot::owned::Owned;
 use super::slot::state::{Role, SlotState};
 use crate::mutant::{Rule, without};
+use crate::ownership::slot::registry::are_still_missing;
 use crate::protocol::backend::Wanted;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
@@ -85,7 +86,7 @@ impl Ownership {
         }
         self.node.outlook = outlook;
         let SlotHost { outlook, abandoned, .. } = &mut self.node;
-        abandoned.retain(|_, missing| !outlook.names.values().any(|name| missing.contains(name)));
+        abandoned.retain(|_, missing| are_still_missing(missing, outlook));
         self.renew_registrations(before.has_older_nodes);
         self.slots.count_again();
         self.renew_claims(now, out);

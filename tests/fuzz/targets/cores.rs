@@ -87,6 +87,7 @@ fn outlook(nodes: &[Incarnation]) -> Outlook {
         names: nodes.iter().map(|node| (*node, member(node).id.name)).collect(),
         dead: vec![],
         memberships: None,
+        absent: vec![],
         view,
         planned: placement.clone(),
         placement,

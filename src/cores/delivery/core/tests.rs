@@ -97,6 +97,8 @@ struct Mesh {
     cut: Vec<Incarnation>,
     /// The stable membership, with `partition = "majority"`.
     stable: Option<Vec<Incarnation>>,
+    /// The seeds of all nodes.
+    seeds: Vec<Incarnation>,
 }
 
 impl Mesh {
@@ -129,6 +131,7 @@ impl Mesh {
             has_older_nodes: false,
             cut: vec![],
             stable: None,
+            seeds: vec![],
         };
         mesh.see(&nodes);
         mesh.run(500);
@@ -150,8 +153,10 @@ impl Mesh {
         let others =
             joining.iter().map(|member| member.id.incarnation).chain(nodes.iter().copied());
         let live: BTreeSet<_> = others.collect();
+        let absent = self.seeds.iter().filter(|seed| !nodes.contains(seed));
         let copies = self.copies;
         let outlook = Outlook {
+            absent: absent.map(|seed| name(*seed).to_string()).collect(),
             view,
             placement,
             planned,

@@ -190,7 +190,7 @@ impl Ownership {
     /// The sets that this node knows for the slots of a claim.
     pub(crate) fn known_sets(&self, claimed: &[RangeTerm], now: Millis) -> Vec<KnownReplicaSet> {
         let registry = &self.node.registry;
-        if !registry.is_active() {
+        if registry.is_empty() {
             return Vec::new();
         }
         let slots = claimed.iter().flat_map(|range| range.slots.iter());

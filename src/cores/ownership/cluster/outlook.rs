@@ -42,6 +42,9 @@ pub struct Outlook {
     pub dead: Vec<Incarnation>,
     /// With `partition = "majority"`, the stable memberships that this node counts.
     pub memberships: Option<BTreeSet<Vec<NameHash>>>,
+    /// With `partition = "majority"`, the seeds that aren't in the view, and the members that this node's disk names and
+    /// that it hasn't seen since. They are the only evidence of other nodes once a whole majority has restarted.
+    pub absent: Vec<String>,
 }
 
 impl Outlook {
@@ -63,9 +66,9 @@ impl Outlook {
         self.is_enough(counts, |counted, all| 2 * counted > all)
     }
 
-    /// The same for all members.
+    /// The same for all members, if no node is absent.
     pub(crate) fn is_everybody(&self, counts: impl Fn(Incarnation) -> bool) -> bool {
-        self.is_enough(counts, |counted, all| counted == all)
+        self.absent.is_empty() && self.is_enough(counts, |counted, all| counted == all)
     }
 
     fn is_enough(

@@ -17,7 +17,7 @@ use crate::ownership::slot::parked::{OwnerRequest, Parked};
 use crate::ownership::slot::registry::Registry;
 use crate::protocol::backend::Wanted;
 use crate::protocol::channel::Channel;
-use crate::protocol::ids::{Incarnation, NodeName, Slot};
+use crate::protocol::ids::{Incarnation, NodeId, Slot};
 use crate::protocol::time::Millis;
 
 /// For this long after it was held up, this process may still read frames that were sent to it during that
@@ -52,7 +52,7 @@ pub(crate) struct SlotHost {
     pub(crate) doubtful: DoubtfulChanges,
     pub(crate) registry: Registry,
     /// Slots that have gone on without their latest values, with the replicas that are still missing.
-    pub(crate) abandoned: BTreeMap<Slot, Vec<NodeName>>,
+    pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
     pub(crate) agenda: Agenda,
     /// When this process was found to have been held up last.
     pub(crate) held_up: Option<Millis>,

@@ -1,8 +1,10 @@
 //! The latest replica set that this node knows for each slot, and which of its own sets a majority has registered.
-//! `across/registration.rs` exchanges them with other nodes. A cluster that never had a request about values has none.
+//! `across/registration.rs` exchanges them with other nodes. Until the first request about values, a cluster has none, or
+//! with `partition = "majority"` only empty ones.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::ownership::cluster::outlook::Outlook;
 use crate::protocol::ids::{Epoch, NodeId, Slot};
 use crate::protocol::peer::ReplicaSet;
 
@@ -19,7 +21,7 @@ pub(crate) struct LearnedSet {
 pub(crate) struct Registry {
     /// By slot.
     sets: Vec<Option<LearnedSet>>,
-    /// Whether this node registers the sets of the slots that it owns.
+    /// Whether this node chooses replicas for the slots that it owns.
     is_active: bool,
     /// For owned slots, the number of the batch in which others are sent the set.
     pub(crate) batches: BTreeMap<Slot, u64>,
@@ -38,6 +40,10 @@ impl Registry {
         self.sets.get(slot.index())?.as_ref()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sets.is_empty()
+    }
+
     pub(crate) fn is_active(&self) -> bool {
         self.is_active
     }
@@ -49,7 +55,7 @@ impl Registry {
 
     /// Notes a set, unless a later one is known.
     pub(crate) fn learn(&mut self, slot: Slot, set: &Arc<ReplicaSet>, is_first_hand: bool) {
-        self.activate();
+        self.is_active |= !set.replicas.is_empty();
         self.sets.resize(self.sets.len().max(slot.index() + 1), None);
         match &mut self.sets[slot.index()] {
             Some(known) if !set.is_after(&known.set) => {
@@ -100,4 +106,12 @@ impl Registry {
     pub(crate) fn clear(&mut self) {
         *self = Self { closed: self.closed, registered: self.registered, ..Self::default() };
     }
+}
+
+/// Removes the missing replicas that have restarted, and returns whether the values are still missing. A replica that
+/// has kept running has all of them.
+pub(crate) fn are_still_missing(replicas: &mut Vec<NodeId>, outlook: &Outlook) -> bool {
+    let is_back = replicas.iter().any(|it| outlook.lives(it.incarnation));
+    replicas.retain(|it| !outlook.names.values().any(|name| *name == it.name));
+    !is_back && !replicas.is_empty()
 }

@@ -14,7 +14,7 @@ pub struct ReplicaSet {
     pub epoch: Epoch,
     /// Later sets of the same epoch have higher numbers.
     pub number: u64,
-    /// The owner and its followers.
+    /// The owner and its followers; none if the cluster has never had values.
     pub replicas: Vec<NodeId>,
 }
 

@@ -6,14 +6,18 @@ use crate::ownership::MissingValues;
 
 /// Five nodes that hold a lock for "a", in the order in which they are to hold its slot.
 fn five() -> (Mesh, [Incarnation; 5]) {
+    let (mut mesh, order) = five_without_values();
+    assert_eq!(is_granted(mesh.ask(order[0], lock("a"))), Ok(true));
+    (mesh, order)
+}
+
+fn five_without_values() -> (Mesh, [Incarnation; 5]) {
     let mut mesh = Mesh::new();
     let all = [1, 2, 3, 4, 5].map(Incarnation);
-    mesh.cores
-        .extend(all[3..].iter().map(|node| (*node, Core::new(*node, SETTINGS, node.0 as u64))));
+    mesh.cores = all.map(|node| (node, Core::new(node, SETTINGS, node.0 as u64))).into();
     mesh.stable = Some(all.into());
     mesh.see(&all);
     mesh.run(2_000);
-    assert_eq!(is_granted(mesh.ask(all[0], lock("a"))), Ok(true));
     let order: Vec<_> =
         Placement::compute(&view(&all), SLOTS).preference(key().slot(SLOTS)).collect();
     let rest = all.into_iter().filter(|node| !order.contains(node));
@@ -35,6 +39,14 @@ fn go_on_without(mesh: &mut Mesh, away: &[Incarnation], ms: u64) {
     mesh.run(ms);
 }
 
+/// Replaces a node by a new process of the same name, which remembers nothing.
+fn restart(mesh: &mut Mesh, node: Incarnation) -> Incarnation {
+    let restarted = Incarnation(node.0 + RESTARTED);
+    mesh.cores.remove(&node);
+    mesh.cores.insert(restarted, Core::new(restarted, SETTINGS, 9));
+    restarted
+}
+
 fn heal(mesh: &mut Mesh) {
     mesh.cut.clear();
     mesh.see(&mesh.cores.keys().copied().collect::<Vec<_>>());
@@ -53,8 +65,11 @@ fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
     go_on_without(&mut mesh, &[owner, follower], 20_000);
     assert_eq!(is_granted(mesh.ask(third, lock("b"))), Err(ErrorCode::NoReplica));
     let MissingValues { waiting, nodes, .. } = missing(&mesh);
-    let names =
-        view(&[owner, follower]).members().iter().map(|it| it.id.name.clone()).collect::<Vec<_>>();
+    let names = view(&[owner, follower])
+        .members()
+        .iter()
+        .map(|it| it.id.name.to_string())
+        .collect::<Vec<_>>();
     assert!(
         waiting > 0 && waiting < u32::from(SLOTS) / 2 && nodes == names,
         "{waiting} wait for {nodes:?}"
@@ -62,6 +77,27 @@ fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
     go_on_without(&mut mesh, &[owner], 4_000);
     assert_eq!(holder(mesh.ask(third, read())), Some("a".into()));
     assert_eq!(missing(&mesh), MissingValues::default());
+}
+
+#[test]
+fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five();
+    let rest = rest.map(|node| restart(&mut mesh, node));
+    (mesh.stable, mesh.seeds) = (Some(rest.into()), vec![owner, follower]);
+    go_on_without(&mut mesh, &[owner, follower], 20_000);
+    assert_eq!(is_granted(mesh.ask(rest[0], lock("b"))), Err(ErrorCode::NoReplica));
+    assert_eq!(missing(&mesh).nodes.len(), 2);
+    heal(&mut mesh);
+    assert_eq!(holder(mesh.ask(rest[0], read())), Some("a".into()));
+}
+
+#[test]
+fn no_slot_waits_in_a_cluster_that_never_had_values() {
+    let (mut mesh, [owner, follower, third, ..]) = five_without_values();
+    mesh.seeds = vec![owner, follower];
+    go_on_without(&mut mesh, &[owner, follower], 2_000);
+    assert_eq!(missing(&mesh), MissingValues::default());
+    assert_eq!(is_granted(mesh.ask(third, lock("b"))), Ok(true));
 }
 
 #[test]
@@ -139,9 +175,7 @@ fn a_node_that_has_restarted_does_not_vouch_for_an_old_replica_set() {
     // The owner, the spare and one more node register a set without the follower.
     mesh.cut = vec![follower, fifth];
     assert_eq!(reply_within(&mut mesh, owner, unlock(), 1_000).map(is_granted), Some(Ok(true)));
-    mesh.cores.remove(&fourth);
-    let restarted = Incarnation(fourth.0 + RESTARTED);
-    mesh.cores.insert(restarted, Core::new(restarted, SETTINGS, 9));
+    restart(&mut mesh, fourth);
     go_on_without(&mut mesh, &[owner, spare], 8_000);
     assert_eq!(mesh.ask(follower, read()), Reply::Failed(ErrorCode::NoReplica));
 }

@@ -17,7 +17,7 @@ use crate::ownership::slot::host::SlotHost;
 use crate::ownership::slot::registry::Registry;
 use crate::ownership::slot::state::SlotState;
 use crate::ownership::slot::values::{OwnedValues, ValueSource};
-use crate::protocol::ids::{Incarnation, NodeId, NodeName, Slot};
+use crate::protocol::ids::{Incarnation, NodeId, Slot};
 use crate::protocol::peer::{KnownReplicaSet, ReplicaSet};
 use crate::protocol::time::Millis;
 
@@ -29,8 +29,8 @@ pub struct MissingValues {
     /// Slots that have gone on without their latest values. They count until a missing replica is back, or an operator
     /// gives them up.
     pub abandoned: u32,
-    /// The missing replicas of both kinds of slots, in order.
-    pub nodes: Vec<NodeName>,
+    /// The missing replicas of both kinds of slots, in order. If a slot's replicas aren't known, the absent nodes.
+    pub nodes: Vec<String>,
 }
 
 /// What the answers to a claim say about the values of its slots.
@@ -78,7 +78,10 @@ impl ValueEvidence {
     fn is_complete(&self, slot: Slot, set: Option<&ReplicaSet>, outlook: &Outlook) -> bool {
         let has_answered = |node: Incarnation| self.answered.contains(&node);
         let Some(set) = set else {
-            return outlook.memberships.is_none() || outlook.is_majority(has_answered);
+            // The slot is new, or all nodes that have answered have forgotten its set.
+            return outlook.memberships.is_none()
+                || outlook.is_everybody(has_answered)
+                || without(Rule::UnknownSetWaits);
         };
         let all_heard = || set.replicas.iter().all(|replica| self.has_heard(replica, outlook));
         // A node that has restarted may have lost its last changes, even with a disk.
@@ -107,9 +110,8 @@ impl ValueEvidence {
         &'a self,
         set: &'a ReplicaSet,
         outlook: &'a Outlook,
-    ) -> impl Iterator<Item = &'a NodeName> {
-        let missing = set.replicas.iter().filter(|replica| !self.has_heard(replica, outlook));
-        missing.map(|replica| &replica.name)
+    ) -> impl Iterator<Item = &'a NodeId> {
+        set.replicas.iter().filter(|replica| !self.has_heard(replica, outlook))
     }
 }
 
@@ -147,7 +149,7 @@ impl Ownership {
                 }
                 None => ValueSource::Unregistered,
             };
-            if registry.is_active() || OwnedValues(&mut owned).has_any() {
+            if has_majority_rule || registry.is_active() || OwnedValues(&mut owned).has_any() {
                 agenda.unreviewed.insert(slot);
             }
         }
@@ -164,7 +166,10 @@ impl Ownership {
     /// The slots whose latest values are with missing nodes.
     pub fn missing_values(&self) -> MissingValues {
         let SlotHost { outlook, registry, abandoned, .. } = &self.node;
-        let (mut waiting, mut nodes) = (0, abandoned.values().flatten().collect::<BTreeSet<_>>());
+        let abandoned = abandoned.iter().filter(|(slot, _)| self.slots.owns(**slot));
+        let replicas = abandoned.clone().flat_map(|(_, replicas)| replicas);
+        let mut nodes: BTreeSet<&str> = replicas.map(|it| it.name.as_str()).collect();
+        let (mut waiting, mut lacks_sets) = (0, false);
         for Claim { values, won, .. } in self.claims.open.values() {
             let waits = |slot: &&Slot| {
                 self.slots
@@ -172,15 +177,20 @@ impl Ownership {
                     .and_then(SlotState::owner)
                     .is_some_and(|it| Some(it.won) == *won)
             };
-            for known in values.open.iter().filter(waits).filter_map(|slot| registry.get(*slot)) {
-                waiting += 1;
-                nodes.extend(values.missing(&known.set, outlook));
+            for slot in values.open.iter().filter(waits) {
+                let set = registry.get(*slot).map(|known| &*known.set);
+                // Without a set, the default waits for no node.
+                waiting += u32::from(set.is_some() || outlook.memberships.is_some());
+                let mut missing =
+                    set.into_iter().flat_map(|it| values.missing(it, outlook)).peekable();
+                lacks_sets |= missing.peek().is_none();
+                nodes.extend(missing.map(|it| it.name.as_str()));
             }
         }
-        MissingValues {
-            waiting,
-            abandoned: abandoned.len() as u32,
-            nodes: nodes.into_iter().cloned().collect(),
+        if lacks_sets {
+            nodes.extend(outlook.absent.iter().map(String::as_str));
         }
+        let nodes = nodes.into_iter().map(str::to_owned).collect();
+        MissingValues { waiting, abandoned: abandoned.count() as u32, nodes }
     }
 }

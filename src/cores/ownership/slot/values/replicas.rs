@@ -108,7 +108,7 @@ impl OwnedValues<'_, '_> {
                 self.take_over(cx);
             }
             if !cx.node.registry.is_active() {
-                return;
+                return self.register_as_empty(cx);
             }
             if !self.choose_replicas(cx) || !self.0.notes.has_replicas(cx.node) {
                 cx.node.agenda.unready.insert(slot);
@@ -119,6 +119,16 @@ impl OwnedValues<'_, '_> {
             self.commit_taken_over();
             self.0.try_commit(cx);
             self.0.serve_parked(cx);
+        }
+    }
+
+    /// Tells all nodes that the slot has no values. With `partition = "majority"`, the next owner would otherwise wait
+    /// for every member.
+    fn register_as_empty(&mut self, cx: &mut SlotContext<'_>) {
+        let SlotHost { outlook, registry, .. } = &mut *cx.node;
+        let is_registered = registry.get(self.0.id).is_some_and(|it| it.set.epoch == self.0.epoch);
+        if outlook.memberships.is_some() && !is_registered {
+            registry.choose(self.0.id, self.0.epoch, Vec::new());
         }
     }
 
