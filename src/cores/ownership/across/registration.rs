@@ -46,8 +46,9 @@ fn grouped<K: Ord + Copy>(
 ) -> impl Iterator<Item = (Arc<ReplicaSet>, K, Vec<Slot>)> {
     let mut groups = BTreeMap::new();
     for (slot, set, other) in slots {
-        let replicas: Vec<Incarnation> = set.replicas.iter().map(|it| it.incarnation).collect();
-        let key = (set.epoch, set.number, replicas, other);
+        let nodes = [&set.replicas, &set.missing];
+        let nodes = nodes.map(|nodes| nodes.iter().map(|it| it.incarnation).collect::<Vec<_>>());
+        let key = (set.epoch, set.number, nodes, other);
         groups.entry(key).or_insert_with(|| (set, other, Vec::new())).2.push(slot);
     }
     groups.into_values()

@@ -86,6 +86,8 @@ pub struct ValueTable {
     keys_fingerprint: u64,
     /// Before this time, no value ends and no tombstone can be forgotten.
     due: Millis,
+    /// No tombstone is forgotten before this time.
+    kept_until: Millis,
     /// When this node last owned the slot or was to hold it.
     touched: Millis,
 }
@@ -102,6 +104,7 @@ impl HasNothing for ValueTable {
         bytes: 0,
         keys_fingerprint: 0,
         due: Millis(u64::MAX),
+        kept_until: Millis(0),
         touched: Millis(0),
     };
 }
@@ -259,7 +262,7 @@ impl ValueTable {
         match self.last(key).map(|last| last.stamp) {
             Some(known) if known >= *stamp && !without(Rule::LaterValue) => return,
             Some(_) => self.remove(key),
-            None if value.is_none() && *gone_ms >= TOMBSTONE_MS => return,
+            None if value.is_none() && *gone_ms >= TOMBSTONE_MS && !self.has_history() => return,
             None => {}
         }
         let (bytes, end) = match value {

@@ -4,6 +4,7 @@ use super::host::SlotContext;
 use super::owned::OwnedSlot;
 use super::state::{Role, SlotState};
 use super::values::OwnedValues;
+use crate::mutant::{Rule, without};
 use crate::ownership::data::holding::KEY_MS;
 use crate::ownership::data::values::REPLY_MS;
 use crate::protocol::peer::Change;
@@ -37,7 +38,13 @@ impl SlotState {
         }
         let mine = owns || claims || outlook.is_holder(cx.node.me, self.id);
         let coverage = self.coverage();
+        let misses_replicas = cx.node.registry.misses_replicas(self.id);
         let Some(holding) = self.holding_mut() else { return };
+        let may_keep_tombstones =
+            cx.node.memory.usage.is_half_free() && !without(Rule::KeepTombstones);
+        if misses_replicas && may_keep_tombstones {
+            holding.values.existing().into_iter().for_each(|it| it.keep_tombstones(cx.now));
+        }
         holding.expire(cx.now, owns);
         holding.forget_gateways(|gateway| outlook.lives(gateway));
         let mut dropped = false;

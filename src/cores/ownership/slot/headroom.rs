@@ -97,6 +97,11 @@ impl Default for Usage {
 }
 
 impl Usage {
+    /// Whether at least half of the room is free.
+    pub(crate) fn is_half_free(&self) -> bool {
+        self.held <= self.max / 2
+    }
+
     /// Notes that a holding that took `before` bytes takes what it takes now.
     pub(crate) fn note(&mut self, holding: &Holding, before: usize) {
         self.held = (self.held + holding.bytes() as u64).saturating_sub(before as u64);

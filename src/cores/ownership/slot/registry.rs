@@ -40,6 +40,11 @@ impl Registry {
         self.sets.get(slot.index())?.as_ref()
     }
 
+    /// Whether a slot has gone on without replicas that may come back.
+    pub(crate) fn misses_replicas(&self, slot: Slot) -> bool {
+        self.get(slot).is_some_and(|known| !known.set.missing.is_empty())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.sets.is_empty()
     }
@@ -71,8 +76,9 @@ impl Registry {
         slot: Slot,
         epoch: Epoch,
         replicas: Vec<NodeId>,
+        missing: Vec<NodeId>,
     ) -> Arc<ReplicaSet> {
-        let set = ReplicaSet { epoch, number: self.closed + 1, replicas };
+        let set = ReplicaSet { epoch, number: self.closed + 1, replicas, missing };
         let shared = self.chosen.iter().find(|chosen| ***chosen == set).cloned();
         let set = shared.unwrap_or_else(|| {
             let set = Arc::new(set);

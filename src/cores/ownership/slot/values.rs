@@ -97,7 +97,8 @@ impl OwnedValues<'_, '_> {
             return Some(Outcome::Failed(code));
         }
         let (epoch, index) = self.0.notes.peek_index(self.0.epoch);
-        let mut run = ValueRun::new(self.table(), Stamp { epoch, index }, cx.now);
+        let is_partial = cx.node.registry.misses_replicas(self.0.id);
+        let mut run = ValueRun::new(self.table(), is_partial, Stamp { epoch, index }, cx.now);
         let reply = run.run(request);
         let values = run.into_written();
         let written: usize = values.iter().map(ValueCopy::bytes).sum();

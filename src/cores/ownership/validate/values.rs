@@ -58,5 +58,5 @@ pub(super) fn known_sets(sets: &[KnownReplicaSet], slots: u16) -> Result<(), Inv
 
 fn replica_set(set: &ReplicaSet) -> Result<(), Invalid> {
     ensure(known(set.epoch), Invalid::Count)?;
-    ensure(set.replicas.len() <= LIVE_MAX, Invalid::Nodes)
+    ensure(set.replicas.len().max(set.missing.len()) <= LIVE_MAX, Invalid::Nodes)
 }

@@ -3,7 +3,12 @@ use super::*;
 
 fn set() -> Arc<ReplicaSet> {
     let replica = NodeId { name: "n1".parse().expect("a name"), incarnation: NODE };
-    Arc::new(ReplicaSet { epoch: EPOCH, number: 3, replicas: vec![replica] })
+    Arc::new(ReplicaSet {
+        epoch: EPOCH,
+        number: 3,
+        replicas: vec![replica.clone()],
+        missing: vec![replica],
+    })
 }
 
 fn table(part: TablePart) -> PeerFrame {

@@ -16,6 +16,8 @@ pub struct ReplicaSet {
     pub number: u64,
     /// The owner and its followers; none if the cluster has never had values.
     pub replicas: Vec<NodeId>,
+    /// Earlier replicas without whose values the slot has gone on.
+    pub missing: Vec<NodeId>,
 }
 
 impl ReplicaSet {

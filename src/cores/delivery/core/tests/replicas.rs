@@ -126,6 +126,21 @@ fn by_default_a_slot_goes_on_without_its_replicas_and_says_so() {
 }
 
 #[test]
+fn a_key_that_is_deleted_while_all_replicas_are_missing_stays_deleted() {
+    let (mut mesh, [owner, follower, third, fourth, _]) = five();
+    mesh.stable = None;
+    go_on_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(is_granted(mesh.ask(third, unlock())), Ok(false));
+    mesh.kill(third);
+    go_on_without(&mut mesh, &[owner, follower], 6_000);
+    assert!(missing(&mesh).abandoned > 0, "the next owner knows of the missing replicas");
+    mesh.now += 3_600_000;
+    mesh.run(4_000);
+    heal(&mut mesh);
+    assert_eq!(holder(mesh.ask(fourth, read())), None);
+}
+
+#[test]
 fn an_owner_in_the_minority_commits_nothing_with_a_follower_that_stands_in() {
     let (mut mesh, [owner, _, spare, ..]) = five();
     mesh.cut = vec![owner, spare];

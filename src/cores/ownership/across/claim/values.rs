@@ -14,12 +14,15 @@ use crate::ownership::cluster::departures::INCOMPLETE_MS;
 use crate::ownership::cluster::outlook::Outlook;
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::host::SlotHost;
-use crate::ownership::slot::registry::Registry;
+use crate::ownership::slot::registry::{Registry, are_still_missing};
 use crate::ownership::slot::state::SlotState;
 use crate::ownership::slot::values::{OwnedValues, ValueSource};
 use crate::protocol::ids::{Incarnation, NodeId, Slot};
 use crate::protocol::peer::{KnownReplicaSet, ReplicaSet};
 use crate::protocol::time::Millis;
+
+/// Missing replicas that a slot remembers: those of its last few failures.
+const MISSING_MAX: usize = 16;
 
 /// The slots whose latest values are with missing nodes, for status and metrics.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -140,8 +143,12 @@ impl Ownership {
                 values.open.insert(slot);
                 continue;
             }
-            if let Some(set) = set.filter(|_| !is_complete && !goes_on) {
-                abandoned.insert(slot, values.missing(set, outlook).cloned().collect());
+            abandoned.remove(&slot);
+            if let Some(set) = set.filter(|_| !goes_on) {
+                let newly = values.missing(set, outlook).filter(|_| !is_complete);
+                let mut missing = newly.chain(&set.missing).take(MISSING_MAX).cloned().collect();
+                abandoned
+                    .extend(are_still_missing(&mut missing, outlook).then_some((slot, missing)));
             }
             owned.notes.values.source = match set {
                 Some(set) => {
@@ -160,7 +167,8 @@ impl Ownership {
         for number in self.claims.open.keys().copied().collect::<Vec<_>>() {
             self.decide_values(number, true, now);
         }
-        self.node.abandoned.clear();
+        let SlotHost { abandoned, agenda, .. } = &mut self.node;
+        agenda.unreviewed.extend(std::mem::take(abandoned).into_keys());
     }
 
     /// The slots whose latest values are with missing nodes.

@@ -11,9 +11,9 @@ impl ValueTable {
     /// Takes in the whole table of another node.
     pub fn merge_table(&mut self, copy: &ValuesCopy, version: TableVersion, now: Millis) {
         let TableVersion { history, committed } = version;
-        let mut other = Self::default();
+        let mut other = Self { history: Some(history), ..Self::default() };
         other.merge_by_stamps(copy, 0, now);
-        (other.history, other.committed) = (Some(history), committed);
+        (other.committed, other.kept_until) = (committed, self.kept_until);
         let early = std::mem::take(&mut self.early);
         if self.replaces(&other) {
             self.adopt_commits(&other);

@@ -39,13 +39,18 @@ impl ValueTable {
             self.idle(now).iter().for_each(|old| self.remove(&old.key));
         }
         let live = self.live.iter().map(|(key, last)| due(key, last, true));
-        let gone = self.gone.iter().map(|(key, last)| due(key, last, false));
+        let gone = self.gone.iter().map(|(key, last)| due(key, last, false).max(self.kept_until));
         self.due = live.chain(gone).min().unwrap_or(Millis(u64::MAX));
+    }
+
+    /// Keeps all tombstones for their usual time from now on: missing replicas may come back with older values.
+    pub fn keep_tombstones(&mut self, now: Millis) {
+        self.kept_until = now + TOMBSTONE_MS;
     }
 
     /// The tombstones that can be forgotten.
     pub fn idle(&self, now: Millis) -> Vec<ForgottenKey> {
-        if now < self.due {
+        if now < self.due.max(self.kept_until) {
             return Vec::new();
         }
         let old = self.gone.iter().filter(|(key, last)| due(key, last, false) <= now);

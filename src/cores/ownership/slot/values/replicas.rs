@@ -128,7 +128,7 @@ impl OwnedValues<'_, '_> {
         let SlotHost { outlook, registry, .. } = &mut *cx.node;
         let is_registered = registry.get(self.0.id).is_some_and(|it| it.set.epoch == self.0.epoch);
         if outlook.memberships.is_some() && !is_registered {
-            registry.choose(self.0.id, self.0.epoch, Vec::new());
+            registry.choose(self.0.id, self.0.epoch, Vec::new(), Vec::new());
         }
     }
 
@@ -160,7 +160,8 @@ impl OwnedValues<'_, '_> {
     /// Keeps the replica set while all of its nodes can do their part, and otherwise chooses a new one. Returns false if
     /// there are too few followers for that.
     fn choose_replicas(&mut self, cx: &mut SlotContext<'_>) -> bool {
-        let (notes, SlotHost { me, outlook, registry, .. }) = (&*self.0.notes, &mut *cx.node);
+        let (notes, SlotHost { me, outlook, registry, abandoned, .. }) =
+            (&*self.0.notes, &mut *cx.node);
         if matches!(notes.values.source, ValueSource::Replica { leased_until } if cx.now < leased_until)
         {
             return false;
@@ -177,8 +178,11 @@ impl OwnedValues<'_, '_> {
             }),
         };
         let required = outlook.required();
+        let missing = abandoned.get(&self.0.id).map_or(&[][..], Vec::as_slice);
         let stays = |set: &ReplicaSet| {
-            set.replicas.len() == required && set.replicas.iter().all(|it| is_able(&it.incarnation))
+            set.missing == missing
+                && set.replicas.len() == required
+                && set.replicas.iter().all(|it| is_able(&it.incarnation))
         };
         if notes.values.set.as_deref().is_some_and(stays) {
             return true;
@@ -196,7 +200,7 @@ impl OwnedValues<'_, '_> {
         self.0.notes.lease.give_up();
         let notes = &mut self.0.notes.values;
         (notes.set, notes.confirmed) =
-            (Some(registry.choose(self.0.id, self.0.epoch, replicas)), None);
+            (Some(registry.choose(self.0.id, self.0.epoch, replicas, missing.to_vec())), None);
         true
     }
 

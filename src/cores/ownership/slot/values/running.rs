@@ -7,8 +7,8 @@ use crate::protocol::peer::ValueCopy;
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 use crate::protocol::value::{
-    JOB_LENT_MS, LentJob, QueueName, StepOutcome, StoredValue, Transaction, ValueGuard, ValueKey,
-    ValueReply, ValueRequest, ValueStep,
+    Condition, JOB_LENT_MS, LentJob, QueueName, StepOutcome, StoredValue, Transaction, ValueEdit,
+    ValueGuard, ValueKey, ValueReply, ValueRequest, ValueStep,
 };
 use crate::small_map::SmallMap;
 
@@ -18,12 +18,14 @@ pub(super) struct ValueRun<'a> {
     /// The stamp of what it writes.
     stamp: Stamp,
     now: Millis,
+    /// Whether missing replicas may have keys that the table lacks. Deleting such a key leaves a tombstone.
+    is_partial: bool,
     written: SmallMap<ValueKey, Option<StoredValue>>,
 }
 
 impl<'a> ValueRun<'a> {
-    pub(super) fn new(table: &'a ValueTable, stamp: Stamp, now: Millis) -> Self {
-        Self { table, stamp, now, written: SmallMap::new() }
+    pub(super) fn new(table: &'a ValueTable, is_partial: bool, stamp: Stamp, now: Millis) -> Self {
+        Self { table, stamp, now, is_partial, written: SmallMap::new() }
     }
 
     pub(super) fn run(&mut self, request: &ValueRequest) -> ValueReply {
@@ -50,7 +52,8 @@ impl<'a> ValueRun<'a> {
         let written = self.written.get(&step.key).cloned();
         let mut value = written.unwrap_or_else(|| self.table.state(&step.key, self.now).value);
         let outcome = step.run(&mut value);
-        if step.writes() && outcome.is_done() {
+        let deletes_unseen = self.is_partial && value.is_none() && step.edit == ValueEdit::Delete;
+        if step.writes() && outcome.is_done() || deletes_unseen && step.when == Condition::Always {
             self.written.insert(step.key.clone(), value);
         }
         outcome
