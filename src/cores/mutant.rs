@@ -178,6 +178,8 @@ rules! {
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a node that has restarted doesn't count for a majority.
     RestartedDontVote = "restarted-dont-vote",
+    /// When two histories are merged, a transaction that conflicts is undone as a whole.
+    WholeTransactions = "whole-transactions",
     /// A slot that has gone on without its holders keeps its tombstones for their return.
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.

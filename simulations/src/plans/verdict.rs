@@ -1,5 +1,5 @@
-//! Judges what the clients of a plan saw. Linearizability and whole transactions are demanded as far as they are
-//! promised for what was observed. The other checks apply with any setting and any split.
+//! Judges what the clients of a plan saw. Linearizability is demanded as far as it is promised
+//! for what was observed. The other checks apply with any setting and any split.
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
@@ -44,9 +44,7 @@ pub(super) fn judge(seen: &Observation) -> Anomalies {
         };
         note(anomaly, seen.slot.check(history));
     }
-    if !seen.slot.may_have_forked() {
-        note(Anomaly::HalfTransaction, check_transfers(seen));
-    }
+    note(Anomaly::HalfTransaction, check_transfers(seen));
     if !seen.slot.was_lost() {
         note(Anomaly::DeletedValueIsBack, check_deleted(seen));
         note(Anomaly::ValueIsLost, check_kept(seen));
@@ -88,9 +86,9 @@ fn check_kept(seen: &Observation) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that each transfer that wasn't acknowledged shows in both of its accounts or in none.
+/// Checks that each transfer shows in both of its accounts or in none.
 fn check_transfers(seen: &Observation) -> anyhow::Result<()> {
-    for transfer in calls(seen, ACCOUNTS).iter().filter(|call| call.response().is_none()) {
+    for transfer in calls(seen, ACCOUNTS) {
         let Operation::Transfer { from, to, amount } = transfer.operation else { continue };
         for (read, balances) in last_reads(seen, ACCOUNTS) {
             let [paid, got] = [from, to].map(|key| digit(balances[key].unwrap_or(0), amount));

@@ -35,14 +35,9 @@ impl SlotRecord {
         !self.losses.is_empty()
     }
 
-    /// Whether two histories may have been written, which are merged key by key.
-    pub(crate) fn may_have_forked(&self) -> bool {
-        self.weak_since.is_some()
-    }
-
     /// Whether values must behave as one copy that has lost nothing.
     pub(crate) fn is_strict(&self) -> bool {
-        !self.may_have_forked() && !self.was_lost()
+        self.weak_since.is_none() && !self.was_lost()
     }
 
     /// Checks that a history is linearizable for as long as that is promised.

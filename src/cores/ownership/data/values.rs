@@ -42,6 +42,8 @@ struct LastChange {
     bytes: Bytes,
     /// When the value ends, or has ended. For a job that waits, until when it is lent.
     end: Option<Millis>,
+    /// See [`ValueCopy::in_transaction`].
+    in_transaction: bool,
 }
 
 impl LastChange {
@@ -185,7 +187,15 @@ impl ValueTable {
         self.look_up(key, now).0
     }
 
-    /// The same, if its last change is known to be committed.
+    /// The value of a key, and whether it stems from a transaction on several keys.
+    pub fn value(&self, key: &ValueKey, now: Millis) -> (Option<StoredValue>, bool) {
+        let last = self.live.get(key);
+        let value = last.and_then(|last| last.value(key, now));
+        let in_transaction = value.is_some() && last.is_some_and(|last| last.in_transaction);
+        (value, in_transaction)
+    }
+
+    /// A key as it is now, if its last change is known to be committed.
     pub fn committed_state(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
         let (state, last) = self.look_up(key, now);
         last.is_none_or(|last| last.stamp <= self.committed).then_some(state)
@@ -234,6 +244,7 @@ impl ValueTable {
             value,
             gone_ms: last.end.map_or(0, |end| now.since(end)),
             committed: last.stamp <= self.committed,
+            in_transaction: last.in_transaction,
         };
         let live = self.live.iter().map(move |(key, last)| copy(key, last, last.value(key, now)));
         live.chain(self.gone.iter().map(move |(key, last)| copy(key, last, None)))
@@ -255,7 +266,7 @@ impl ValueTable {
     }
 
     fn merge_value(&mut self, copy: &ValueCopy, now: Millis) {
-        let ValueCopy { key, stamp, value, gone_ms, committed } = copy;
+        let ValueCopy { key, stamp, value, gone_ms, committed, in_transaction } = copy;
         if *committed {
             self.committed = self.committed.max(*stamp);
         }
@@ -269,7 +280,8 @@ impl ValueTable {
             Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
             None => (Bytes::new(), Some(now - *gone_ms)),
         };
-        self.insert(key.clone(), LastChange { stamp: *stamp, bytes, end }, value.is_some());
+        let last = LastChange { stamp: *stamp, bytes, end, in_transaction: *in_transaction };
+        self.insert(key.clone(), last, value.is_some());
     }
 
     fn insert(&mut self, key: ValueKey, last: LastChange, is_live: bool) {

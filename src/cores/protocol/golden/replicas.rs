@@ -13,6 +13,7 @@ fn set() -> Arc<ReplicaSet> {
 
 fn table(part: TablePart) -> PeerFrame {
     let mut copy = values::copy();
+    copy.rare_mut().values_mut(EPOCH).values[0].in_transaction = true;
     copy.rare_mut().table_part = Some(part);
     PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![copy], last: true }
 }

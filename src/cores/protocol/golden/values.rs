@@ -71,8 +71,14 @@ pub(super) fn answers() -> Vec<Answer> {
 }
 
 fn values() -> ValuesCopy {
-    let value =
-        ValueCopy { key: key(), stamp: STAMP, value: stored(), gone_ms: 0, committed: true };
+    let value = ValueCopy {
+        key: key(),
+        stamp: STAMP,
+        value: stored(),
+        gone_ms: 0,
+        committed: true,
+        in_transaction: false,
+    };
     let reply =
         ReplyCopy { operation: OPERATION, reply: Some(ValueReply::Outdated), ttl_ms: 9_000 };
     ValuesCopy { epoch: EPOCH, values: smallvec![value], replies: smallvec![reply] }

@@ -1,7 +1,7 @@
 //! Frames for a cluster that has nodes of version 4. These close the link if they read a field that they don't know.
 use std::sync::Arc;
 
-use super::{Change, PeerFrame};
+use super::{Change, PeerFrame, ValuesCopy};
 
 impl PeerFrame {
     /// Leaves out what version 5 has added to the frames of earlier versions.
@@ -12,7 +12,10 @@ impl PeerFrame {
             }
             Self::Pulled { copies, .. } => {
                 let parts = copies.iter_mut().filter_map(|copy| copy.rare.as_deref_mut());
-                parts.for_each(|part| part.table_part = None);
+                for part in parts {
+                    part.table_part = None;
+                    part.values.iter_mut().for_each(downgrade_values);
+                }
             }
             Self::Follow { slots } => slots.iter_mut().for_each(|slot| slot.urgent = false),
             Self::Promise(answer) => answer.replica_sets.clear(),
@@ -23,8 +26,11 @@ impl PeerFrame {
 
 fn downgrade_change(logged: &mut Arc<Change>) {
     match &**logged {
-        Change::Values { change, lowest, link: Some(_) } => {
-            let (change, lowest) = (change.clone(), *lowest);
+        Change::Values { change, lowest, link }
+            if link.is_some() || change.values.iter().any(|it| it.in_transaction) =>
+        {
+            let (mut change, lowest) = (change.clone(), *lowest);
+            downgrade_values(Arc::make_mut(&mut change));
             *logged = Arc::new(Change::Values { change, lowest, link: None });
         }
         // The change keeps its index, and does nothing.
@@ -33,4 +39,8 @@ fn downgrade_change(logged: &mut Arc<Change>) {
         }
         _ => {}
     }
+}
+
+fn downgrade_values(copy: &mut ValuesCopy) {
+    copy.values.iter_mut().for_each(|value| value.in_transaction = false);
 }

@@ -21,6 +21,9 @@ pub struct ValueCopy {
     pub gone_ms: u64,
     /// Whether the change is known to be committed.
     pub committed: bool,
+    /// Whether a transaction has written the key together with others, and it wasn't deleted alone since (version 5).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_transaction: bool,
 }
 
 impl ValueCopy {

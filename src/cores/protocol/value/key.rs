@@ -86,6 +86,11 @@ impl ValueKey {
         Slot::of_bytes(self.queue_name().unwrap_or_else(|| tag_of(&self.name)), slots)
     }
 
+    /// The part of its name that gives its slot, unless it is the key of a job.
+    pub fn tag(&self) -> &[u8] {
+        tag_of(&self.name)
+    }
+
     /// The queue, if this is the key of a job.
     pub fn queue(&self) -> Option<QueueName> {
         self.queue_name().map(|name| QueueName(self.name.slice_ref(name)))

@@ -1,6 +1,9 @@
 //! Merges two tables of one slot. Usually one of them wins, and the other one goes, with all that its owner never
 //! committed. Only tables that each have committed changes of their own are merged key by key: both parts of a
-//! partition have served, or the slot began empty while its replicas were missing.
+//! partition have served, or the slot began empty while its replicas were missing. If both have run transactions on
+//! a key, those of one table are undone, so that none stays half done.
+use std::collections::BTreeMap;
+
 use super::{LastChange, ValueTable};
 use crate::mutant::{Rule, without};
 use crate::protocol::peer::{HistoryOrigin, TableVersion, ValueHistory, ValuesCopy};
@@ -57,6 +60,9 @@ impl ValueTable {
             let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
             ours.iter().for_each(|key| self.remove(key));
             theirs.iter().for_each(|key| other.remove(key));
+            let (ours, theirs) = (self.undone_by(&other), other.undone_by(self));
+            ours.iter().for_each(|key| self.remove(key));
+            theirs.iter().for_each(|key| other.remove(key));
         }
         let mut history = other.history.take().unwrap_or_default();
         match &self.history {
@@ -70,17 +76,46 @@ impl ValueTable {
         self.adopt_commits(&other);
     }
 
-    /// The keys that another table lacks although it has had their last changes.
+    /// Tells whether another table has had a change of this one.
+    fn is_known_to<'a>(&self, other: &'a Self) -> impl Fn(&LastChange) -> bool + use<'a> {
+        let histories = self.history.as_ref().zip(other.history.as_ref());
+        let horizon = histories.map_or(0, |(ours, theirs)| ValueHistory::horizon_for(theirs, ours));
+        move |last| other.history.as_ref().is_some_and(|theirs| theirs.has(last.stamp, horizon))
+    }
+
+    fn last_changes(&self) -> impl Iterator<Item = (&ValueKey, &LastChange)> {
+        self.live.iter().chain(&self.gone)
+    }
+
+    /// The keys whose last changes another table has had, and has deleted or undone since.
     fn deleted_by(&self, other: &Self) -> Vec<ValueKey> {
-        let Some((ours, theirs)) = self.history.as_ref().zip(other.history.as_ref()) else {
-            return Vec::new();
-        };
-        let horizon = ValueHistory::horizon_for(theirs, ours);
+        let is_known = self.is_known_to(other);
         let is_deleted = |(key, last): &(&ValueKey, &LastChange)| {
-            other.last(key).is_none()
-                && theirs.has(last.stamp, horizon)
+            other.last(key).is_none_or(|theirs| theirs.stamp < last.stamp)
+                && is_known(last)
                 && !without(Rule::HistoryShowsDeletions)
         };
-        self.live.iter().chain(&self.gone).filter(is_deleted).map(|(key, _)| key.clone()).collect()
+        self.last_changes().filter(is_deleted).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// The keys that go back to the state of another table: both tables have run transactions on a key of their tag,
+    /// each without knowing of the other, and the other table has the latest of these.
+    fn undone_by(&self, other: &Self) -> Vec<ValueKey> {
+        let (is_known, knows) = (self.is_known_to(other), other.is_known_to(self));
+        let own = || self.last_changes().filter(|(_, it)| it.in_transaction && !is_known(it));
+        // For each tag, the latest change in a conflict, and whether it is the other table's.
+        let mut latest = BTreeMap::new();
+        for (key, ours) in own() {
+            if let Some(theirs) = other.last(key).filter(|it| it.in_transaction && !knows(it)) {
+                let conflict = (ours.stamp, false).max((theirs.stamp, theirs.stamp > ours.stamp));
+                let known = latest.entry(key.tag()).or_insert(conflict);
+                *known = conflict.max(*known);
+            }
+        }
+        let has_lost = |key: &&ValueKey| {
+            latest.get(key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
+                && !without(Rule::WholeTransactions)
+        };
+        own().map(|(key, _)| key).filter(has_lost).cloned().collect()
     }
 }

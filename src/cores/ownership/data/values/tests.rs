@@ -27,7 +27,14 @@ fn value(ttl_ms: Option<u64>) -> Option<StoredValue> {
 
 fn change(key: ValueKey, term: u64, index: u64, value: Option<StoredValue>) -> ValuesCopy {
     let stamp = Stamp { epoch: epoch(term), index };
-    let values = smallvec![ValueCopy { key, stamp, value, gone_ms: 0, committed: false }];
+    let values = smallvec![ValueCopy {
+        key,
+        stamp,
+        value,
+        gone_ms: 0,
+        committed: false,
+        in_transaction: false
+    }];
     ValuesCopy { values, ..ValuesCopy::new(epoch(term)) }
 }
 

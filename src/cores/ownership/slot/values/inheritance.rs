@@ -77,6 +77,7 @@ mod tests {
             value: Some(StoredValue { bytes: vec![0; COPY_BYTES].into(), ttl_ms: None }),
             gone_ms: 0,
             committed: false,
+            in_transaction: false,
         });
         made.replies.push(ReplyCopy {
             operation,

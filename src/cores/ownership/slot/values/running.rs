@@ -21,11 +21,20 @@ pub(super) struct ValueRun<'a> {
     /// Whether missing replicas may have keys that the table lacks. Deleting such a key leaves a tombstone.
     is_partial: bool,
     written: SmallMap<ValueKey, Option<StoredValue>>,
+    /// Whether a step has changed a value that stems from a transaction on several keys.
+    continues_transaction: bool,
 }
 
 impl<'a> ValueRun<'a> {
     pub(super) fn new(table: &'a ValueTable, is_partial: bool, stamp: Stamp, now: Millis) -> Self {
-        Self { table, stamp, now, is_partial, written: SmallMap::new() }
+        Self {
+            table,
+            stamp,
+            now,
+            is_partial,
+            written: SmallMap::new(),
+            continues_transaction: false,
+        }
     }
 
     pub(super) fn run(&mut self, request: &ValueRequest) -> ValueReply {
@@ -49,11 +58,13 @@ impl<'a> ValueRun<'a> {
     }
 
     fn step(&mut self, step: &ValueStep) -> StepOutcome {
-        let written = self.written.get(&step.key).cloned();
-        let mut value = written.unwrap_or_else(|| self.table.state(&step.key, self.now).value);
+        let written = self.written.get(&step.key).map(|value| (value.clone(), false));
+        let (mut value, in_transaction) =
+            written.unwrap_or_else(|| self.table.value(&step.key, self.now));
         let outcome = step.run(&mut value);
         let deletes_unseen = self.is_partial && value.is_none() && step.edit == ValueEdit::Delete;
         if step.writes() && outcome.is_done() || deletes_unseen && step.when == Condition::Always {
+            self.continues_transaction |= in_transaction && value.is_some();
             self.written.insert(step.key.clone(), value);
         }
         outcome
@@ -70,7 +81,15 @@ impl<'a> ValueRun<'a> {
     /// The changes to log.
     pub(super) fn into_written(self) -> SmallVec<[ValueCopy; 1]> {
         let stamp = self.stamp;
-        let copy = |(key, value)| ValueCopy { key, stamp, value, gone_ms: 0, committed: false };
+        let in_transaction = self.written.len() > 1 || self.continues_transaction;
+        let copy = |(key, value)| ValueCopy {
+            key,
+            stamp,
+            value,
+            gone_ms: 0,
+            committed: false,
+            in_transaction,
+        };
         self.written.into_iter().map(copy).collect()
     }
 }

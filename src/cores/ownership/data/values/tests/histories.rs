@@ -119,3 +119,44 @@ fn a_late_origin_does_not_hide_earlier_changes_of_another_one() {
     merge(&mut other, &longer);
     assert_eq!(keys_after_merging(&one, &other), [1, 2, 3, 4]);
 }
+
+/// Commits one transaction that sets these keys of a tag to the name of its term.
+fn transact(table: &mut ValueTable, names: &[&str]) {
+    let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").follows + 1);
+    let stamp = Stamp { epoch, index };
+    let value = Some(StoredValue { bytes: epoch.term.to_string().into(), ttl_ms: None });
+    let written = names.iter().map(|name| ValueCopy {
+        key: named(name),
+        stamp,
+        value: value.clone(),
+        gone_ms: 0,
+        committed: true,
+        in_transaction: true,
+    });
+    let made = ValuesCopy { values: written.collect(), ..ValuesCopy::new(epoch) };
+    table.apply(&made.into(), 0, table.next_link(index), NOW);
+}
+
+fn named(name: &str) -> ValueKey {
+    ValueKey::new(SPACE, name.as_bytes()).expect("a short key")
+}
+
+#[test]
+fn a_transaction_that_conflicts_is_undone_as_a_whole() {
+    let mut common = first();
+    transact(&mut common, &["{x}a", "{x}b", "{x}c"]);
+    let (mut earlier, mut later) = (taken_over(&common, 2), taken_over(&common, 3));
+    transact(&mut earlier, &["{x}a", "{x}b"]);
+    let mut further = earlier.clone();
+    transact(&mut further, &["{y}a", "{y}b"]);
+    transact(&mut later, &["{x}b", "{x}c"]);
+    let orders =
+        [[&earlier, &later, &further], [&later, &earlier, &further], [&further, &later, &earlier]];
+    for [table, others @ ..] in orders {
+        let mut table = table.clone();
+        others.into_iter().for_each(|other| merge(&mut table, other));
+        let terms = ["{x}a", "{x}b", "{x}c", "{y}a", "{y}b"]
+            .map(|name| table.value(&named(name), NOW).0.expect("a value").bytes);
+        assert_eq!(terms, ["1", "3", "3", "2", "2"]);
+    }
+}
