@@ -178,6 +178,10 @@ rules! {
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a node that has restarted doesn't count for a majority.
     RestartedDontVote = "restarted-dont-vote",
+    /// The fingerprint of a slot says which idempotency keys it has had.
+    KeysAreCompared = "keys-are-compared",
+    /// A field that a holder lacks, though its ranges have the field's change, doesn't come back.
+    RangesShowDeletions = "ranges-show-deletions",
     /// When two histories are merged, a transaction that conflicts is undone as a whole.
     WholeTransactions = "whole-transactions",
     /// A slot that has gone on without its holders keeps its tombstones for their return.

@@ -4,14 +4,16 @@ mod values;
 
 use thiserror::Error;
 
-use crate::ownership::data::holding::{EVENT_EPOCHS_MAX, EVENTS_MAX, REMOVED_NAMES_MAX};
+use crate::ownership::data::holding::{
+    EVENT_EPOCHS_MAX, EVENTS_MAX, RANGES_MAX, REMOVED_NAMES_MAX,
+};
 use crate::ownership::data::stream::{LINEAGE_LEN_MAX, SIDE_NAMES_MAX, SIDES_MAX};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Position, Slot};
 use crate::protocol::peer::{
-    Body, Change, ClaimAnswer, EntryCopy, EventsCopy, Operation, PastEvents, PeerFrame, Query,
-    RangeTerm, RareCopy, Removal, Side, SideEpoch, SideName, SidesCopy, SlotCopy, SlotEpoch,
-    StreamCopy, TakenEpoch,
+    Body, Change, ChangeRange, ClaimAnswer, EntryCopy, EventsCopy, Operation, PastEvents,
+    PeerFrame, Query, RangeTerm, RareCopy, RecordsPart, Removal, Side, SideEpoch, SideName,
+    SidesCopy, SlotCopy, SlotEpoch, StreamCopy, TakenEpoch,
 };
 use crate::protocol::user::{Field, Stamp, Stamped, UserChange};
 
@@ -181,9 +183,14 @@ fn whole(copy: &SlotCopy, slots: u16) -> Result<(), Invalid> {
         ensure(stream.channel.slot(slots) == copy.slot, Invalid::Slot)?;
         consistent(stream)
     })?;
-    let Some(RareCopy { removed, events, values, table_part }) = copy.rare.as_deref() else {
+    let Some(RareCopy { removed, events, values, table_part, records_part }) = copy.rare.as_deref()
+    else {
         return Ok(());
     };
+    if let Some(RecordsPart::Last(ranges)) = records_part {
+        ensure(ranges.len() <= RANGES_MAX, Invalid::Copy)?;
+        ranges.iter().try_for_each(ordered)?;
+    }
     table_part.iter().try_for_each(values::table_part)?;
     values.iter().try_for_each(|values| values::copy(values, copy.slot, slots))?;
     if let Some(EventsCopy { waiting, past }) = events {
@@ -198,6 +205,10 @@ fn whole(copy: &SlotCopy, slots: u16) -> Result<(), Invalid> {
         ensure(removed.channel.slot(slots) == copy.slot, Invalid::Slot)?;
         bounded(&removed.removal)
     })
+}
+
+fn ordered(range: &ChangeRange) -> Result<(), Invalid> {
+    ensure(range.after < range.last && range.last < COUNT_MAX, Invalid::Count)
 }
 
 fn few(past: &[PastEvents]) -> Result<(), Invalid> {
@@ -226,7 +237,8 @@ fn sound(change: &Change, slot: Slot, slots: u16) -> Result<(), Invalid> {
             channel
         }
         Change::Forget { channel, .. } => channel,
-        Change::User { user, ttl_ms, operation, stamped: change } => {
+        Change::User { user, ttl_ms, operation, stamped: change, range } => {
+            range.iter().try_for_each(ordered)?;
             ensure(*ttl_ms <= TTL_MS_MAX, Invalid::Count)?;
             ensure(operation.is_none_or(|id| id.number < COUNT_MAX), Invalid::Count)?;
             stamped(user, change)?;
@@ -248,7 +260,8 @@ fn sound(change: &Change, slot: Slot, slots: u16) -> Result<(), Invalid> {
         Change::ForgetValues { keys } => {
             return ensure(keys.iter().all(|it| it.key.slot(slots) == slot), Invalid::Slot);
         }
-        Change::Key { channel, operation, .. } => {
+        Change::Key { channel, operation, range, .. } => {
+            range.iter().try_for_each(ordered)?;
             ensure(operation.number < COUNT_MAX, Invalid::Count)?;
             channel
         }

@@ -207,6 +207,11 @@ pub struct Epoch {
 }
 
 impl Epoch {
+    /// The term, and a hash of the owner: each slot's history names many epochs.
+    pub fn short(self) -> (u64, u64) {
+        (self.term, (self.owner.0 >> 64) as u64 ^ self.owner.0 as u64)
+    }
+
     /// Lower than every epoch that a node can take.
     pub const NONE: Self = Self { term: 0, owner: Incarnation(0) };
 }

@@ -26,9 +26,9 @@ use super::packed;
 pub use change::{Change, FollowedSlot, SlotTail, TailAck};
 pub use claim::{BriefAnswer, ClaimAnswer, Vanished};
 pub use copy::{
-    DroppedSide, EntryCopy, EpochStart, FieldCopy, KeyCopy, LooseCopy, LoosePublication, RareCopy,
-    Removal, RemovedCopy, Side, SideEpoch, SideName, SidesCopy, SlotCopy, StreamCopy, TakenEpoch,
-    UserCopy,
+    ChangeRange, DroppedSide, EntryCopy, EpochStart, FieldCopy, KeyCopy, LooseCopy,
+    LoosePublication, RareCopy, RecordsPart, Removal, RemovedCopy, Side, SideEpoch, SideName,
+    SidesCopy, SlotCopy, StreamCopy, TakenEpoch, UserCopy,
 };
 pub use event::{Detail, EventsCopy, PastEvents, WaitingEvent};
 pub use interest::{ChannelInterest, Mark, SlotInterest, Span};

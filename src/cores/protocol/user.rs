@@ -188,6 +188,15 @@ impl UserChange {
         ended || matches!(self, Self::Unsubscribe(_) | Self::Delete { .. })
     }
 
+    /// Whether it is about an attribute or a subscription. Holders remember which of these changes they have had; an
+    /// owner corrects the others by what it sees.
+    pub fn is_tracked(&self) -> bool {
+        matches!(
+            self,
+            Self::Subscribe(_) | Self::Unsubscribe(_) | Self::Set { .. } | Self::Delete { .. }
+        )
+    }
+
     /// Whether it is about one connection.
     pub fn is_of_connection(&self) -> bool {
         matches!(self, Self::Connected(_) | Self::Disconnected(_))

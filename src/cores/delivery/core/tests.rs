@@ -1,4 +1,5 @@
 //! The cores of a few nodes; a test may lose their frames.
+mod absence;
 mod claims;
 mod copies;
 mod events;

@@ -110,8 +110,7 @@ impl Ownership {
                 continue;
             }
             let Some(state) = self.slots.get_mut(slot) else { continue };
-            if !state.may_lack_keys()
-                && let Some(holding) = state.holding_mut()
+            if let Some(holding) = state.holding_mut()
                 && holding.digest() == digest
                 && committed
             {

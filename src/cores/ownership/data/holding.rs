@@ -9,6 +9,7 @@ mod events;
 mod keys;
 mod loose;
 mod pieces;
+mod ranges;
 mod records;
 mod removed;
 mod weighed;
@@ -38,6 +39,8 @@ pub use keys::{KEY_MS, KEYS_MAX};
 use loose::Loose;
 pub use loose::{LINES_MAX, LOOSE_MIN};
 pub use pieces::Pieces;
+use ranges::ChangeRanges;
+pub use ranges::RANGES_MAX;
 pub use removed::REMOVED_NAMES_MAX;
 use removed::Removed;
 use weighed::Weighed;
@@ -52,6 +55,7 @@ pub struct Holding {
     keys: Rare<Keys>,
     /// By inbox.
     users: Weighed<UserRecord>,
+    ranges: Rare<ChangeRanges>,
     removed: Rare<Removed>,
     events: Rare<Events>,
     /// Values and jobs. They keep their own fingerprint.
@@ -73,7 +77,7 @@ pub struct Committed {
 
 impl PartialEq for Holding {
     fn eq(&self, other: &Self) -> bool {
-        (&self.events, &self.values) == (&other.events, &other.values)
+        (&self.events, &self.values, &self.ranges) == (&other.events, &other.values, &other.ranges)
             && (&self.streams, &self.applied, &self.loose, &self.keys, &self.users, &self.removed)
                 == (
                     &other.streams,
@@ -118,6 +122,7 @@ impl Holding {
         };
         let mut rare = if self.removed.is_bare() { 0 } else { self.removed.bytes() };
         rare += if self.events.is_bare() { 0 } else { self.events.bytes() };
+        rare += if self.ranges.is_bare() { 0 } else { self.ranges.bytes() };
         rare += if self.values.is_bare() { 0 } else { self.values.bytes() };
         let rows = self.applied.bytes() + self.keys.bytes();
         self.streams.bytes() + self.users.bytes() + rows + loose + rare
@@ -158,6 +163,7 @@ impl Holding {
             && self.loose.is_empty()
             && self.keys.is_empty()
             && self.users.is_empty()
+            && self.ranges.all().is_empty()
             && self.removed.is_empty()
             && self.events.is_empty()
             && self.values.is_empty()

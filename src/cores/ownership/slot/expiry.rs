@@ -39,6 +39,7 @@ impl SlotState {
         let mine = owns || claims || outlook.is_holder(cx.node.me, self.id);
         let coverage = self.coverage();
         let misses_replicas = cx.node.registry.misses_replicas(self.id);
+        let awaits_holders = self.owner().is_some_and(|owned| owned.awaits_holders(cx.now));
         let Some(holding) = self.holding_mut() else { return };
         let may_keep_tombstones =
             cx.node.memory.usage.is_half_free() && !without(Rule::KeepTombstones);
@@ -47,17 +48,19 @@ impl SlotState {
         }
         holding.expire(cx.now, owns);
         holding.forget_gateways(|gateway| outlook.lives(gateway));
-        let mut dropped = false;
+        // Nodes of version 4 compare fingerprints without ranges.
+        let mut dropped = outlook.has_older_nodes && holding.drop_ranges();
         if mine {
             holding.touch(cx.now);
         } else if coverage.is_unneeded(holding.digest()) {
             let before = holding.digest();
             holding.forget_stale(cx.now);
             holding.forget_events();
-            dropped = holding.digest() != before;
+            dropped |= holding.digest() != before;
         }
         let empty = holding.is_empty();
-        let tombstones = if kept { vec![] } else { holding.idle_users(cx.now) };
+        let keeps_tombstones = kept || awaits_holders && may_keep_tombstones;
+        let tombstones = if keeps_tombstones { vec![] } else { holding.idle_users(cx.now) };
         let idle_values = if kept { vec![] } else { holding.values.idle(cx.now) };
         if !owns {
             holding.values.existing().into_iter().for_each(|values| values.forget(&idle_values));

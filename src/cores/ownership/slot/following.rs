@@ -185,14 +185,6 @@ impl Following {
 }
 
 impl SlotState {
-    /// Whether this follower may lack idempotency keys though its fingerprint is the owner's. Fingerprints leave keys
-    /// out, because they expire at different times; they have the last operation of each gateway instead. But a
-    /// follower can get that operation with the owner's changes, and still lack earlier ones.
-    pub(crate) fn may_lack_keys(&self) -> bool {
-        let has_changes = self.following().is_some_and(|it| it.index > it.from);
-        has_changes && self.holding().is_some_and(|holding| !holding.applied().is_unbroken())
-    }
-
     /// Takes changes from the owner to which the slot is promised. `asks` says whether this node waits for the owner's
     /// answer about a channel's position. If it waits for a channel that has a new publication, the owner shows all of
     /// the slot's new publications instead.

@@ -14,14 +14,20 @@ use crate::ownership::cluster::departures::Missing;
 use crate::ownership::data::holding::Holding;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Epoch, Incarnation, Position, Slot};
-use crate::protocol::peer::SlotTerm;
+use crate::protocol::peer::{ChangeRange, SlotTerm};
 use crate::protocol::time::Millis;
+
+/// For how long an owner keeps the tombstones of records for missing holders: a day. Nodes that are gone for good would
+/// otherwise cost memory for ever.
+const AWAITED_MS: u64 = 24 * 3_600_000;
 
 /// An owner's notes on a slot. Most slots of an idle node have neither a log nor an audience.
 #[derive(Debug)]
 pub(crate) struct Owned {
     /// The index that the next change of the slot gets.
     next: u64,
+    /// The index of the last change that has a range; 0 = none.
+    tracked: u64,
     /// When this node won the slot.
     pub(crate) won: Millis,
     /// Until when this owner may not know everything.
@@ -45,6 +51,7 @@ impl Owned {
     pub(crate) fn new(won: Millis, missing: Missing) -> Self {
         Self {
             next: 1,
+            tracked: 0,
             won,
             missing,
             unheard: vec![],
@@ -74,6 +81,11 @@ impl Owned {
     /// acknowledged data. Then the data here isn't shown as complete.
     pub(crate) fn may_lack_data(&self, now: Millis) -> bool {
         now < self.missing.lacking_until
+    }
+
+    /// Whether the slot was won without so many nodes that only they may hold some records, and these may still come back.
+    pub(crate) fn awaits_holders(&self, now: Millis) -> bool {
+        self.missing.lacking_until > self.won && now.since(self.won) < AWAITED_MS
     }
 
     /// Whether a missing node may hold something that isn't known here.
@@ -156,6 +168,19 @@ impl OwnedSlot<'_> {
     /// The slot and the term in which this node owns it.
     pub(crate) fn term(&self) -> SlotTerm {
         SlotTerm { slot: self.id, term: self.epoch.term }
+    }
+
+    /// The range of the next change, which must be a tracked one. Nodes of version 4 know no ranges.
+    pub(crate) fn next_range(&mut self, node: &SlotHost) -> Option<ChangeRange> {
+        let (epoch, last) = self.notes.peek_index(self.epoch);
+        let is_known = !node.outlook.has_older_nodes;
+        let after =
+            match std::mem::replace(&mut self.notes.tracked, if is_known { last } else { 0 }) {
+                0 => last - 1,
+                tracked => tracked,
+            };
+        let (term, owner) = epoch.short();
+        is_known.then_some(ChangeRange { term, owner, after, last })
     }
 
     /// Takes the index of the next change, and returns it with the epoch.

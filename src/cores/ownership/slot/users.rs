@@ -66,6 +66,7 @@ impl OwnedSlot<'_> {
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) {
+        let range = if change.is_tracked() { self.next_range(cx.node) } else { None };
         let (epoch, index) = self.next_index();
         let stamped = Stamped { stamp: Stamp { epoch, index }, change };
         let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.sessions.ttl_ms);
@@ -75,13 +76,14 @@ impl OwnedSlot<'_> {
             if tells {
                 holding.note_event(&user, &new, now);
             }
+            holding.note_range(range, now);
             holding.change_user(&user, ttl_ms, operation, new, now);
         });
         if tells {
             self.look_for_events(cx.node);
         }
         let place = Some(ChangePlace::User(user.clone(), stamped.clone()));
-        let change = Change::User { user, ttl_ms, operation, stamped };
+        let change = Change::User { user, ttl_ms, operation, stamped, range };
         self.log_change(index, change, place, cx);
     }
 
@@ -133,7 +135,7 @@ impl OwnedSlot<'_> {
         let (_, index) = self.next_index();
         let place = Some(ChangePlace::User(user.clone(), stamped.clone()));
         let (user, operation) = (user.clone(), None);
-        let change = Change::User { user, ttl_ms, operation, stamped };
+        let change = Change::User { user, ttl_ms, operation, stamped, range: None };
         self.log_change(index, change, place, cx);
         true
     }

@@ -127,7 +127,8 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
     let told = Change::Told { subject: inbox(), past: vec![past()] };
     let tail_3 = SlotTail { changes: vec![told.into()], ..tail.clone() };
     let tail_4 = SlotTail { changes: changes_with_events(), ..tail.clone() };
-    let key = Change::Key { channel: channel(), key: "key-1".into(), operation: OPERATION };
+    let key =
+        Change::Key { channel: channel(), key: "key-1".into(), operation: OPERATION, range: None };
     let tail_5 = SlotTail { changes: vec![key.into()], ..tail.clone() };
     let tail_6 = SlotTail { changes: values::changes(), ..tail.clone() };
     let ack = TailAck { slot, term: 7, from: 1, index: 9, behind: false, shown_after: 8 };

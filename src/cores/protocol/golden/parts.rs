@@ -146,6 +146,7 @@ pub(super) fn outcomes() -> Vec<Outcome> {
 
 pub(super) fn changes() -> Vec<Change> {
     let user = |stamped| Change::User {
+        range: None,
         user: inbox(),
         ttl_ms: 120_000,
         operation: Some(OPERATION),
@@ -258,7 +259,7 @@ pub(super) fn copy_with_details() -> SlotCopy {
 pub(super) fn changes_with_events() -> Vec<Arc<Change>> {
     let user = |change| {
         let (user, ttl_ms, stamped) = (inbox(), 120_000, stamped(change));
-        Change::User { user, ttl_ms, operation: None, stamped }
+        Change::User { user, ttl_ms, operation: None, stamped, range: None }
     };
     let (channel, options, entry) = (channel(), OPTIONS, entry());
     let (follows, key, event) = (None, None, Some(Box::new(STAMP)));

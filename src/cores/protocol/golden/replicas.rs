@@ -1,5 +1,7 @@
-//! Samples of what version 5 adds: the history of values, and their replica sets.
+//! Samples of what version 5 adds: the history of values, their replica sets, and ranges of changes.
 use super::*;
+
+const RANGE: ChangeRange = ChangeRange { term: 7, owner: 5, after: 2, last: 10 };
 
 fn set() -> Arc<ReplicaSet> {
     let replica = NodeId { name: "n1".parse().expect("a name"), incarnation: NODE };
@@ -11,10 +13,11 @@ fn set() -> Arc<ReplicaSet> {
     })
 }
 
-fn table(part: TablePart) -> PeerFrame {
+fn table(part: TablePart, records: RecordsPart) -> PeerFrame {
     let mut copy = values::copy();
     copy.rare_mut().values_mut(EPOCH).values[0].in_transaction = true;
     copy.rare_mut().table_part = Some(part);
+    copy.rare_mut().records_part = Some(records);
     PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![copy], last: true }
 }
 
@@ -24,6 +27,12 @@ fn tail() -> SlotTail {
         Change::TakeOverValues { epoch: EPOCH, base: 99 },
         Change::Values { change: ValuesCopy::new(EPOCH).into(), lowest: 1, link },
         Change::ForgetGateways { gateways: vec![NODE] },
+        Change::Key {
+            channel: channel(),
+            key: "k".into(),
+            operation: OPERATION,
+            range: Some(RANGE),
+        },
     ];
     let changes = changes.map(Arc::new).into();
     SlotTail { slot: SLOT, term: 7, from: 1, after: 8, changes, committed: 8, enough: false }
@@ -41,8 +50,11 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true, urgent: true };
     let registration = Registration { set: set(), slots: vec![RangeTerm { slots, term: 7 }] };
     vec![
-        table(TablePart::More),
-        table(TablePart::Last(TableVersion { history, committed: STAMP })),
+        table(TablePart::More, RecordsPart::More),
+        table(
+            TablePart::Last(TableVersion { history, committed: STAMP }),
+            RecordsPart::Last(vec![RANGE]),
+        ),
         PeerFrame::Replicate { tails: vec![tail()] },
         PeerFrame::Follow { slots: vec![followed] },
         PeerFrame::Register { number: 3, sets: vec![registration] },

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::copy::{EntryCopy, Removal};
+use super::copy::{ChangeRange, EntryCopy, Removal};
 use super::event::PastEvents;
 use super::value::{ChangeLink, ForgottenKey, ValuesCopy};
 use crate::protocol::channel::{Channel, ChannelOptions};
@@ -111,6 +111,9 @@ pub enum Change {
         operation: Option<OperationId>,
         /// The change.
         stamped: Stamped,
+        /// From the owner's last tracked change up to this one, if this one is tracked and new (version 5).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        range: Option<ChangeRange>,
     },
     /// The owner forgets what was deleted of a user's record, up to a stamp.
     ForgetUser {
@@ -147,6 +150,9 @@ pub enum Change {
         key: Arc<str>,
         /// The operation that used it.
         operation: OperationId,
+        /// From the owner's last tracked change up to this one, if no node of version 4 is there (version 5).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        range: Option<ChangeRange>,
     },
 
     // Version 4.

@@ -2,14 +2,14 @@
 //! passed, because the clocks of two nodes aren't compared.
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::event::EventsCopy;
 use super::value::{TablePart, ValuesCopy};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Position, Slot, StreamEpoch};
 use crate::protocol::message::{OperationId, Publication};
-use crate::protocol::user::Stamped;
+use crate::protocol::user::{Stamp, Stamped};
 
 /// A copy of what a node holds of a slot, or of a part of that.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -41,25 +41,71 @@ impl SlotCopy {
 }
 
 /// The part of a copy that few slots have.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
 pub struct RareCopy {
     /// The publications that were removed from histories.
     pub removed: Vec<RemovedCopy>,
     /// Events for the operator's backend.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub events: Option<EventsCopy>,
     /// Values and jobs (version 4).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub values: Option<ValuesCopy>,
     /// Only beside `values`, if these have a history (version 5).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub table_part: Option<TablePart>,
+    /// Only in the parts with records and idempotency keys, if the holding has ranges (version 5).
+    #[serde(default)]
+    pub records_part: Option<RecordsPart>,
+}
+
+/// Fields have no names on the wire, and earlier versions read fewer. So only empty fields at the end are left out.
+impl Serialize for RareCopy {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { removed, events, values, table_part, records_part } = self;
+        match (events, values, table_part, records_part) {
+            (None, None, None, None) => (removed,).serialize(serializer),
+            (_, None, None, None) => (removed, events).serialize(serializer),
+            (_, _, None, None) => (removed, events, values).serialize(serializer),
+            (_, _, _, None) => (removed, events, values, table_part).serialize(serializer),
+            _ => (removed, events, values, table_part, records_part).serialize(serializer),
+        }
+    }
+}
+
+/// Marks the records in a copy as a part of all that their holder has. These are merged as a whole.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RecordsPart {
+    /// More parts follow.
+    More,
+    /// This is the last part. The holder has had these changes.
+    Last(Vec<ChangeRange>),
+}
+
+/// The changes of attributes, subscriptions and idempotency keys that one owner has made between two indexes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ChangeRange {
+    /// The term of the owner's epoch.
+    pub term: u64,
+    /// A hash of the owner.
+    pub owner: u64,
+    /// The range begins behind this index.
+    pub after: u64,
+    /// Its last index.
+    pub last: u64,
+}
+
+impl ChangeRange {
+    /// Whether the change with this stamp is in it.
+    pub fn contains(&self, Stamp { epoch, index }: Stamp) -> bool {
+        epoch.short() == (self.term, self.owner) && self.after < index && index <= self.last
+    }
 }
 
 impl RareCopy {
     /// The values, to add to them.
     pub fn values_mut(&mut self, epoch: Epoch) -> &mut ValuesCopy {
-        // Fields have no names on the wire, so the one before can't be left out.
+        // Version 4 writes it so.
         self.events.get_or_insert_default();
         self.values.get_or_insert_with(|| ValuesCopy::new(epoch))
     }

@@ -13,7 +13,7 @@ impl PeerFrame {
             Self::Pulled { copies, .. } => {
                 let parts = copies.iter_mut().filter_map(|copy| copy.rare.as_deref_mut());
                 for part in parts {
-                    part.table_part = None;
+                    (part.table_part, part.records_part) = (None, None);
                     part.values.iter_mut().for_each(downgrade_values);
                 }
             }
@@ -32,6 +32,11 @@ fn downgrade_change(logged: &mut Arc<Change>) {
             let (mut change, lowest) = (change.clone(), *lowest);
             downgrade_values(Arc::make_mut(&mut change));
             *logged = Arc::new(Change::Values { change, lowest, link: None });
+        }
+        Change::User { range: Some(_), .. } | Change::Key { range: Some(_), .. } => {
+            if let Change::User { range, .. } | Change::Key { range, .. } = Arc::make_mut(logged) {
+                *range = None;
+            }
         }
         // The change keeps its index, and does nothing.
         Change::TakeOverValues { .. } | Change::ForgetGateways { .. } => {

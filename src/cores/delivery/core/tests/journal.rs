@@ -202,8 +202,23 @@ fn a_long_copy_reaches_the_disk_in_parts() {
 }
 
 #[test]
-fn records_of_users_do_not_come_back_after_a_long_absence() {
+fn records_on_a_disk_are_not_dropped_for_their_age() {
     let mut mesh = Mesh::new();
+    let mut disks = Disks::of(&mut mesh);
+    mesh.set(Incarnation(1), "theme", "dark");
+    disks.sync(&mut mesh);
+    disks.check(&mesh);
+    let mut kept = disks.read(mesh.roles()[0]);
+    kept.age(600_000, 2);
+    let record = kept.holdings().find_map(|(_, holding)| holding.user(&alice()));
+    assert_eq!(record.map(|it| it.changes().count()), Some(1));
+}
+
+#[test]
+fn records_without_ranges_do_not_come_back_after_a_long_absence() {
+    let mut mesh = Mesh::new();
+    mesh.has_older_nodes = true;
+    mesh.see(&[1, 2, 3].map(Incarnation));
     let mut disks = Disks::of(&mut mesh);
     mesh.set(Incarnation(1), "theme", "dark");
     let revoked = Revoked::Token("id-1".into());

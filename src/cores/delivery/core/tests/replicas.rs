@@ -11,7 +11,7 @@ fn five() -> (Mesh, [Incarnation; 5]) {
     (mesh, order)
 }
 
-fn five_without_values() -> (Mesh, [Incarnation; 5]) {
+pub(super) fn five_without_values() -> (Mesh, [Incarnation; 5]) {
     let mut mesh = Mesh::new();
     let all = [1, 2, 3, 4, 5].map(Incarnation);
     mesh.cores = all.map(|node| (node, Core::new(node, SETTINGS, node.0 as u64))).into();
@@ -32,7 +32,7 @@ fn reply_within(mesh: &mut Mesh, node: Incarnation, ask: Ask, ms: u64) -> Option
 }
 
 /// Cuts some nodes off, and lets the rest go on without them for this long.
-fn go_on_without(mesh: &mut Mesh, away: &[Incarnation], ms: u64) {
+pub(super) fn go_on_without(mesh: &mut Mesh, away: &[Incarnation], ms: u64) {
     mesh.cut = away.into();
     let rest: Vec<_> = mesh.cores.keys().copied().filter(|node| !away.contains(node)).collect();
     mesh.see(&rest);
@@ -47,7 +47,7 @@ fn restart(mesh: &mut Mesh, node: Incarnation) -> Incarnation {
     restarted
 }
 
-fn heal(mesh: &mut Mesh) {
+pub(super) fn heal(mesh: &mut Mesh) {
     mesh.cut.clear();
     mesh.see(&mesh.cores.keys().copied().collect::<Vec<_>>());
     mesh.run(4_000);

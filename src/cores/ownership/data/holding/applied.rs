@@ -114,11 +114,6 @@ impl Applied {
             && !self.gaps.has(operation)
     }
 
-    /// Whether all operations before the last of each gateway are known to be applied.
-    pub(crate) fn is_unbroken(&self) -> bool {
-        self.gaps.0.is_empty() && self.rows.iter().all(|(_, row)| row.first <= 1)
-    }
-
     /// Notes that an operation was applied.
     pub(super) fn note(&mut self, operation: OperationId) {
         let row = self.rows.get_or_default(operation.gateway);

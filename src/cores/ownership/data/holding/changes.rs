@@ -47,7 +47,8 @@ impl Holding {
                 self.begin(channel, *options, *epoch, now);
             }
             Change::Forget { channel, position } => self.forget(channel, *position),
-            Change::User { user, ttl_ms, operation, stamped } => {
+            Change::User { user, ttl_ms, operation, stamped, range } => {
+                self.note_range(*range, now);
                 self.change_user(user, *ttl_ms, *operation, stamped.clone(), now);
             }
             Change::ForgetUser { user, upto } => self.forget_user(user, *upto),
@@ -56,7 +57,8 @@ impl Holding {
                 self.drop_removed_from_line(channel, false);
             }
             Change::Told { past, .. } => self.pass_events(past),
-            Change::Key { channel, key, operation } => {
+            Change::Key { channel, key, operation, range } => {
+                self.note_range(*range, now);
                 self.note_shown(channel, key.clone(), *operation, now);
             }
             Change::ForgetGateways { gateways } => {

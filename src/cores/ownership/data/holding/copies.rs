@@ -8,13 +8,12 @@ use super::keys::Used;
 use super::loose::{Arrived, Loose};
 use crate::mutant::{Rule, without};
 use crate::ownership::data::stream::{Entry, Merged, Stream};
-use crate::ownership::data::user::UserRecord;
 use crate::ownership::data::values::ValueTable;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Position, Slot};
 use crate::protocol::peer::{
-    EventsCopy, KeyCopy, LooseCopy, LoosePublication, RareCopy, ReplyCopy, SidesCopy, SlotCopy,
-    StreamCopy, StreamTop, TablePart, ValuesCopy,
+    ChangeRange, EventsCopy, KeyCopy, LooseCopy, LoosePublication, RareCopy, RecordsPart,
+    ReplyCopy, SidesCopy, SlotCopy, StreamCopy, StreamTop, TablePart, ValuesCopy,
 };
 use crate::protocol::time::Millis;
 
@@ -49,6 +48,7 @@ impl Holding {
             let copy = KeyCopy { channel, key, operation, ttl_ms, position };
             parts.room(copy.key.len() + ENTRY_BYTES).keys.push(copy);
         }
+        parts.end_records(self.ranges.all());
         // Names of removed publications go before the streams: a node must never show again what is removed.
         for copy in self.removed.copies(now) {
             parts.room(copy.removal.names.len() * ENTRY_BYTES).rare_mut().removed.push(copy);
@@ -89,15 +89,11 @@ impl Holding {
     pub fn merge_from(&mut self, copy: SlotCopy, owner: bool, now: Millis) -> bool {
         self.changed();
         let mut whole = true;
-        let RareCopy { removed, events, values, table_part } =
+        let RareCopy { removed, events, values, table_part, records_part } =
             copy.rare.map(|rare| *rare).unwrap_or_default();
         let events = events.filter(|events| *events != EventsCopy::default());
         events.into_iter().for_each(|events| self.merge_events(events, now));
-        for user in copy.users {
-            let mut record = self.users.get_or_insert_with(&user.user, || UserRecord::new(now));
-            record.merge(user, now);
-        }
-        self.users.retain(|record| !record.is_empty());
+        self.merge_records(copy.users, records_part, now);
         for KeyCopy { channel, key, operation, ttl_ms, position } in copy.keys {
             self.keys.insert(channel, key, Used { operation, position, expires: now + ttl_ms });
         }
@@ -188,6 +184,14 @@ impl CopyParts {
     fn empty(slot: Slot) -> SlotCopy {
         let (applied, streams, loose, keys, users) = (vec![], vec![], vec![], vec![], vec![]);
         SlotCopy { slot, applied, streams, loose, keys, users, rare: None }
+    }
+
+    /// Marks the parts so far as those with all records and keys of a holding that has had these changes.
+    fn end_records(&mut self, ranges: &[ChangeRange]) {
+        if let Some((last, earlier)) = self.done.split_last_mut().filter(|_| !ranges.is_empty()) {
+            earlier.iter_mut().for_each(|it| it.rare_mut().records_part = Some(RecordsPart::More));
+            last.rare_mut().records_part = Some(RecordsPart::Last(ranges.to_vec()));
+        }
     }
 
     /// Adds the values, and then the replies that rest on them.

@@ -37,6 +37,7 @@ impl Holding {
             hash.update(user.as_str().as_bytes());
             record.update(&mut hash);
         }
+        self.ranges.update(&mut hash);
         for (channel, name) in self.removed.names() {
             hash.update(channel.as_str().as_bytes());
             update_position(&mut hash, name);

@@ -1,10 +1,14 @@
 //! The records of a slot's users, by inbox. The slot's owner decides how they are changed and when they are
 //! forgotten. `user` says what a record is.
-use super::Holding;
-use crate::ownership::data::user::{UserNews, UserRecord};
+use std::collections::BTreeSet;
+
+use super::{Holding, ranges};
+use crate::mutant::{Rule, without};
+use crate::ownership::data::user::{RECORD_TTL_MIN_MS, UserNews, UserRecord};
 use crate::ownership::data::values::STALE_VALUES_MS;
 use crate::protocol::channel::Channel;
 use crate::protocol::message::OperationId;
+use crate::protocol::peer::{ChangeRange, RecordsPart, UserCopy};
 use crate::protocol::time::Millis;
 use crate::protocol::user::{Stamp, Stamped};
 
@@ -36,6 +40,64 @@ impl Holding {
         record.apply(stamped, ttl_ms, now);
     }
 
+    /// Notes that the changes in a range are here.
+    pub fn note_range(&mut self, range: Option<ChangeRange>, now: Millis) {
+        if let Some(range) = range {
+            self.changed();
+            self.ranges.add(range, now);
+        }
+    }
+
+    /// Forgets which changes were here. Returns whether any were known.
+    pub fn drop_ranges(&mut self) -> bool {
+        let had_some = !self.ranges.take().all().is_empty();
+        if had_some {
+            self.changed();
+        }
+        had_some
+    }
+
+    /// Merges the records of a copy. A field that one side has had, and lacks now, was deleted, however long ago.
+    pub(super) fn merge_records(
+        &mut self,
+        users: Vec<UserCopy>,
+        part: Option<RecordsPart>,
+        now: Millis,
+    ) {
+        let theirs = match part {
+            Some(RecordsPart::Last(ranges)) => ranges,
+            Some(RecordsPart::More) | None => Vec::new(),
+        };
+        let shows_deletions = !without(Rule::RangesShowDeletions);
+        if !theirs.is_empty() && shows_deletions {
+            self.drop_deleted(&users, &theirs);
+        }
+        for mut copy in users {
+            let mut record = self.users.get_or_insert_with(&copy.user, || UserRecord::new(now));
+            copy.fields.retain(|field| {
+                record.last(&field.stamped.change.field()).is_some()
+                    || !(ranges::contain(self.ranges.all(), &field.stamped) && shows_deletions)
+            });
+            record.merge(copy, now);
+        }
+        self.users.retain(|record| !record.is_empty());
+        theirs.into_iter().for_each(|range| self.ranges.add(range, now));
+    }
+
+    /// Drops the fields that another holder lacks, although its ranges have their changes.
+    fn drop_deleted(&mut self, users: &[UserCopy], theirs: &[ChangeRange]) {
+        let fields = users.iter().flat_map(|copy| {
+            copy.fields.iter().map(|field| (&copy.user, field.stamped.change.field()))
+        });
+        let fields: BTreeSet<_> = fields.collect();
+        for user in self.users.iter().map(|(user, _)| user.clone()).collect::<Vec<_>>() {
+            let Some(mut record) = self.users.get_mut(&user) else { continue };
+            record.retain(|last| {
+                !ranges::contain(theirs, last) || fields.contains(&(&user, last.change.field()))
+            });
+        }
+    }
+
     /// Notes that a change is committed, and returns what subscribers must be told of.
     pub fn commit_user(&mut self, user: &Channel, stamped: &Stamped) -> UserNews {
         self.users.get_mut(user).map_or(UserNews::None, |mut record| record.commit(stamped))
@@ -62,16 +124,19 @@ impl Holding {
     /// Renews the time from which records and values become stale: this node owns the slot or must hold a copy.
     pub fn touch(&mut self, now: Millis) {
         self.values.existing().into_iter().for_each(|values| values.touch(now));
+        self.ranges.existing().into_iter().for_each(|ranges| ranges.touched = now);
         self.users.change_all(|record| record.touch(now));
     }
 
     /// Forgets what other nodes may have deleted without a trace while this one was away for so long. The history of
-    /// values is such a trace.
+    /// values is such a trace, and so are the ranges.
     pub fn forget_after(&mut self, away_ms: u64) {
         if away_ms >= STALE_VALUES_MS && !self.values.has_history() {
             self.values.take();
         }
-        self.users.change_all(|record| record.forget_after(away_ms));
+        self.users.change_all(|record| {
+            record.forget_after(away_ms, |last| ranges::contain(self.ranges.all(), last))
+        });
         self.users.retain(|record| !record.is_empty());
     }
 
@@ -82,7 +147,9 @@ impl Holding {
         }
         let before = self.users.len();
         self.users.retain(|record| !record.is_stale(now));
-        if self.users.len() != before {
+        // Ranges without their records would say that these were deleted.
+        if self.users.len() != before || now.since(self.ranges.touched) >= RECORD_TTL_MIN_MS {
+            self.drop_ranges();
             self.changed();
         }
     }

@@ -16,10 +16,10 @@ impl UserRecord {
     }
 
     /// Forgets what other nodes may have deleted without a trace while this one was away for so long. Revocations stay:
-    /// only time ends them.
-    pub fn forget_after(&mut self, away_ms: u64) {
+    /// only time ends them. So do changes whose deletion would have left a trace (`is_traced`).
+    pub fn forget_after(&mut self, away_ms: u64, is_traced: impl Fn(&Stamped) -> bool) {
         if self.ttl_ms <= away_ms {
-            self.fields.retain(|kept| Revoked::of(&kept.last.change).is_some());
+            self.retain(|last| Revoked::of(&last.change).is_some() || is_traced(last));
         }
     }
 
@@ -40,8 +40,12 @@ impl UserRecord {
 
     /// Forgets tombstones up to a stamp.
     pub fn forget(&mut self, upto: Stamp) {
-        let goes = |last: &Stamped| last.change.is_tombstone() && last.stamp <= upto;
-        self.fields.retain(|kept| !goes(&kept.last));
+        self.retain(|last| !last.change.is_tombstone() || last.stamp > upto);
+    }
+
+    /// Keeps only the fields whose last change `stays`.
+    pub fn retain(&mut self, stays: impl Fn(&Stamped) -> bool) {
+        self.fields.retain(|kept| stays(&kept.last));
     }
 
     /// The changes that end revocations whose time is over: by then the tokens have ended, too.

@@ -13,11 +13,6 @@ pub const HISTORY_EPOCHS_MAX: usize = 16;
 /// Origins that a history names. It gains one when it is merged with a table that began elsewhere.
 pub const HISTORY_ORIGINS_MAX: usize = 16;
 
-/// The term, and half of the owner's incarnation: each slot has many of these.
-fn short(epoch: Epoch) -> (u64, u64) {
-    (epoch.term, (epoch.owner.0 >> 64) as u64 ^ epoch.owner.0 as u64)
-}
-
 impl EpochChanges {
     fn epoch(&self) -> (u64, u64) {
         (self.term, self.owner)
@@ -28,7 +23,7 @@ impl HistoryOrigin {
     /// The origin of a table that an owner begins. The keys that the table has by then are from earlier terms, or
     /// from earlier changes of this one.
     pub(super) fn of(epoch: Epoch) -> Self {
-        let (term, owner) = short(epoch);
+        let (term, owner) = epoch.short();
         Self { id: owner ^ term.rotate_left(32), horizon: term }
     }
 
@@ -42,7 +37,7 @@ impl HistoryOrigin {
 impl ValueHistory {
     /// The index of the last change of an epoch; 0 = none.
     pub(super) fn last(&self, epoch: Epoch) -> u64 {
-        self.last_of(short(epoch))
+        self.last_of(epoch.short())
     }
 
     fn last_of(&self, epoch: (u64, u64)) -> u64 {
@@ -74,7 +69,7 @@ impl ValueHistory {
 
     /// Whether it has the changes of another history that are committed: those up to a stamp.
     pub(super) fn covers_committed(&self, other: &Self, committed: Stamp) -> bool {
-        self.covers_each(other, |changes| match changes.epoch() == short(committed.epoch) {
+        self.covers_each(other, |changes| match changes.epoch() == committed.epoch.short() {
             true => changes.last.min(committed.index),
             false if changes.term <= committed.epoch.term => changes.last,
             false => 0,
@@ -96,7 +91,7 @@ impl ValueHistory {
         let mut hash = Xxh3::new();
         let origins = self.origins.iter().flat_map(|it| [it.id, it.horizon]);
         let epochs = self.epochs.iter().flat_map(|it| [it.term, it.owner, it.last]);
-        let (term, owner) = short(epoch);
+        let (term, owner) = epoch.short();
         origins.chain(epochs).chain([term, owner]).for_each(|it| hash.update(&it.to_le_bytes()));
         hash.digest()
     }
@@ -111,7 +106,7 @@ impl ValueHistory {
 impl ValueHistory {
     /// Adds a change, with all earlier ones of its epoch.
     pub(super) fn add(&mut self, Stamp { epoch, index }: Stamp) {
-        let (term, owner) = short(epoch);
+        let (term, owner) = epoch.short();
         self.add_changes(EpochChanges { term, owner, last: index });
     }
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::operations::Repeated;
+use crate::mutant::{Rule, without};
 use crate::ownership::slot::host::{SlotContext, SlotHost};
 use crate::ownership::slot::log::ChangePlace;
 use crate::ownership::slot::owned::{Owned, OwnedSlot};
@@ -68,7 +69,8 @@ impl OwnedSlot<'_> {
         if let Some(code) = self.refuses_key(cx.node) {
             return Some(Outcome::Failed(code));
         }
-        let change = Change::Key { channel: channel.clone(), key, operation: id };
+        let range = self.next_range(cx.node).filter(|_| !without(Rule::KeysAreCompared));
+        let change = Change::Key { channel: channel.clone(), key, operation: id, range };
         let index = self.make(change, Some(ChangePlace::Nowhere(channel, message)), cx);
         self.tell_last(id);
         if let Some(log) = self.log_mut() {

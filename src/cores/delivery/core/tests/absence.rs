@@ -1,0 +1,46 @@
+//! Users' records and positions in streams, when their holders are away for longer than every timer.
+use super::replicas::{five_without_values, go_on_without, heal};
+use super::*;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Five nodes with the default `partition`. The last one has a connection of alice, who has two attributes.
+fn with_attributes() -> (Mesh, [Incarnation; 5]) {
+    let (mut mesh, nodes) = five_without_values();
+    mesh.stable = None;
+    mesh.see(&nodes);
+    mesh.attach(nodes[4], 1);
+    mesh.set(nodes[4], "role", "admin");
+    mesh.set(nodes[4], "theme", "dark");
+    (mesh, nodes)
+}
+
+/// Deletes an attribute, and lets the nodes that aren't cut off run for an hour. The others are paused.
+fn delete_role_and_wait(mesh: &mut Mesh, node: Incarnation) {
+    let delete = Ask::Operation(Body::User(UserChange::Delete { key: "role".into() }));
+    assert!(matches!(mesh.ask(node, delete), Reply::Changed { .. }));
+    let paused: Vec<_> = mesh.cores.extract_if(.., |node, _| mesh.cut.contains(node)).collect();
+    mesh.now += HOUR_MS;
+    mesh.run(4_000);
+    mesh.cores.extend(paused);
+}
+
+#[test]
+fn a_deleted_attribute_stays_deleted_however_long_a_holder_was_away() {
+    for holder in [0, 1] {
+        let (mut mesh, nodes) = with_attributes();
+        go_on_without(&mut mesh, &[nodes[holder]], 2_000);
+        delete_role_and_wait(&mut mesh, nodes[4]);
+        heal(&mut mesh);
+        assert_eq!(mesh.get(nodes[4]), [("theme".into(), "dark".into())], "holder {holder}");
+    }
+}
+
+#[test]
+fn an_attribute_that_is_deleted_while_all_holders_are_away_stays_deleted() {
+    let (mut mesh, [owner, follower, .., gateway]) = with_attributes();
+    go_on_without(&mut mesh, &[owner, follower], 6_000);
+    delete_role_and_wait(&mut mesh, gateway);
+    heal(&mut mesh);
+    assert_eq!(mesh.get(gateway), [("theme".into(), "dark".into())]);
+}
