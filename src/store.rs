@@ -27,8 +27,8 @@ use crate::protocol::ids::Slot;
 use crate::protocol::peer::{Body, Query};
 use crate::protocol::time::Millis;
 use crate::protocol::value::{
-    StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueAnswer, ValueKey, ValueLimit,
-    ValueOperation, ValueQuery, ValueReply, ValueRequest, ValueState, ValueStep,
+    StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueAnswer, ValueKey, ValueLimit, ValueQuery,
+    ValueReply, ValueRequest, ValueState, ValueStep,
 };
 use crate::tasks::lock;
 pub use keys::{ClearError, KeyPage};
@@ -217,10 +217,9 @@ impl Store {
 
     fn change<T>(&self, request: ValueRequest, read: fn(Reply) -> Option<T>) -> StoreResult<T> {
         let checked = request.check().and_then(|()| request.slot(self.0.slots));
-        let reply = checked.map_err(StoreError::from).and_then(|_| {
-            let operation = ValueOperation { request: Arc::new(request), moved: false };
-            self.send(Ask::Operation(Body::Values(operation)))
-        });
+        let reply = checked
+            .map_err(StoreError::from)
+            .and_then(|_| self.send(Ask::Operation(Body::Values(request.into()))));
         StoreResult::of(reply, read, StoreError::Unknown)
     }
 

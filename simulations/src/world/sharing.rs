@@ -1,5 +1,4 @@
 //! Processes that share values: they count, take locks, set keys that last, and give jobs to workers.
-use std::sync::Arc;
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -11,8 +10,7 @@ use orbweb::protocol::ids::{Incarnation, Slot};
 use orbweb::protocol::peer::{Body, Query};
 use orbweb::protocol::value::{
     Condition, JOB_LENT_MS, KeySpace, Lifespan, QueueName, StepEnd, StoredValue, Transaction,
-    ValueAnswer, ValueEdit, ValueGuard, ValueKey, ValueOperation, ValueQuery, ValueReply,
-    ValueRequest, ValueStep,
+    ValueAnswer, ValueEdit, ValueGuard, ValueKey, ValueQuery, ValueReply, ValueRequest, ValueStep,
 };
 
 use super::{Due, World};
@@ -52,8 +50,7 @@ fn number_in(value: Option<&StoredValue>) -> anyhow::Result<u64> {
 
 /// A request as a gateway takes it.
 pub(super) fn operation_of(request: ValueRequest) -> Ask {
-    let operation = ValueOperation { request: Arc::new(request), moved: false };
-    Ask::Operation(Body::Values(operation))
+    Ask::Operation(Body::Values(request.into()))
 }
 
 impl World {

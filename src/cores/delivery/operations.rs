@@ -190,7 +190,6 @@ impl Operations {
         if changed {
             for pending in queue.pending.iter_mut().filter(|pending| pending.was_sent) {
                 pending.is_moved = true;
-                pending.body.note_moved();
             }
         }
         let lowest = queue.pending.front().map_or(queue.last + 1, |first| first.number);

@@ -153,8 +153,14 @@ impl ValueRequest {
 pub struct ValueOperation {
     /// The request.
     pub request: Arc<ValueRequest>,
-    /// Whether another node may have got it, too, and run it. Only owners of version 4 read this.
-    pub moved: bool,
+    /// Unused. Frames of version 4 have this field.
+    pub reserved: bool,
+}
+
+impl From<ValueRequest> for ValueOperation {
+    fn from(request: ValueRequest) -> Self {
+        Self { request: Arc::new(request), reserved: false }
+    }
 }
 
 /// The answer to a [`ValueRequest`].

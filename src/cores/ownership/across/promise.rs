@@ -65,7 +65,7 @@ impl Ownership {
                 } else if now.since(owned.won) < LOST_SOON_MS {
                     self.claims.back_off(slot, now);
                 }
-                owned.send_on((slot, before), epoch.owner, now, &mut self.node);
+                owned.send_on(slot, epoch.owner, &mut self.node);
             }
             Role::Claimant(claimed) => {
                 self.claims.leave(claimed.claim, slot);

@@ -8,7 +8,6 @@ use crate::ownership::cluster::outlook::Outlook;
 use crate::ownership::slot::agenda::Agenda;
 use crate::ownership::slot::attendance::Sessions;
 use crate::ownership::slot::counts::Counts;
-use crate::ownership::slot::doubtful::DoubtfulChanges;
 use crate::ownership::slot::headroom::SlotMemory;
 use crate::ownership::slot::journal::Journal;
 use crate::ownership::slot::out::Out;
@@ -49,7 +48,6 @@ pub(crate) struct SlotHost {
     pub(crate) parked: Parked,
     pub(crate) counts: Counts,
     pub(crate) owed: Owed,
-    pub(crate) doubtful: DoubtfulChanges,
     pub(crate) registry: Registry,
     /// Slots that have gone on without their latest values, with the replicas that are still missing.
     pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
@@ -73,7 +71,6 @@ impl SlotHost {
             parked: Parked::default(),
             counts: Counts::default(),
             owed: Owed::new(me),
-            doubtful: DoubtfulChanges::default(),
             registry: Registry::default(),
             abandoned: BTreeMap::new(),
             agenda: Agenda::default(),

@@ -3,32 +3,18 @@ use super::host::SlotHost;
 use super::log::{ChangePlace, WaitingChange};
 use super::owned::Owned;
 use super::values::HeldAnswer;
-use crate::protocol::ids::{Epoch, Incarnation, Slot};
-use crate::protocol::message::OperationId;
+use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{Outcome, PeerFrame};
-use crate::protocol::time::Millis;
 
 impl Owned {
-    /// Tells the gateways that wait for changes of the lost slot to ask its new `owner`. `ended` is the epoch of
-    /// the ownership that is over. If the log has only a publication's key, the publication is shown
-    /// now: the new owner may know the key, and think that it was shown already.
-    pub(crate) fn send_on(
-        self,
-        (slot, ended): (Slot, Epoch),
-        owner: Incarnation,
-        now: Millis,
-        node: &mut SlotHost,
-    ) {
+    /// Tells the gateways that wait for changes of the lost slot to ask its new `owner`. If the log has only a
+    /// publication's key, the publication is shown now: the new owner may know the key, and think
+    /// that it was shown already.
+    pub(crate) fn send_on(self, slot: Slot, owner: Incarnation, node: &mut SlotHost) {
         let Self { log: Some(log), audience, .. } = self else { return };
         node.counts.fenced += log.uncommitted() as u64;
         for WaitingChange { place, results, asks, .. } in log.waiting {
             match place {
-                Some(ChangePlace::User(..)) => {
-                    let operations = results.iter();
-                    let operations =
-                        operations.map(|&(gateway, number)| OperationId { gateway, number });
-                    node.doubtful.note(slot, operations, ended, now);
-                }
                 Some(ChangePlace::Nowhere(channel, message)) => {
                     for gateway in audience.iter().flat_map(|it| it.gateways(&channel)) {
                         let (channel, message) = (channel.clone(), message.clone());
@@ -41,7 +27,7 @@ impl Owned {
                         node.owed.bounce(to, PeerFrame::NotOwner { number, owner: Some(owner) });
                     }
                 }
-                Some(ChangePlace::Stream(..)) | None => {}
+                Some(ChangePlace::Stream(..) | ChangePlace::User(..)) | None => {}
             }
             for (gateway, number) in results {
                 let outcome = Outcome::NotOwner(Some(owner));

@@ -6,7 +6,6 @@ pub mod audience;
 mod connections;
 pub mod counts;
 mod coverage;
-mod doubtful;
 pub(crate) mod events;
 mod expiry;
 pub(crate) mod following;

@@ -36,7 +36,8 @@ pub(super) fn bodies() -> Vec<Body> {
         ValueRequest::Enqueue { queue: queue(), job: BYTES },
         ValueRequest::Take(queue()),
     ];
-    let body = |request| Body::Values(ValueOperation { request: Arc::new(request), moved: true });
+    let body =
+        |request| Body::Values(ValueOperation { request: Arc::new(request), reserved: true });
     requests.map(body).into()
 }
 

@@ -72,13 +72,6 @@ impl Body {
         }
     }
 
-    /// Notes that it goes to another node than before.
-    pub fn note_moved(&mut self) {
-        if let Self::Values(operation) = self {
-            operation.moved = true;
-        }
-    }
-
     /// Whether it carries nothing.
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -2,8 +2,8 @@
 //! contradict no reply when that owner comes back.
 use super::*;
 use crate::protocol::value::{
-    Condition, KeySpace, Lifespan, ValueAnswer, ValueEdit, ValueOperation, ValueQuery, ValueReply,
-    ValueRequest, ValueStep,
+    Condition, KeySpace, Lifespan, ValueAnswer, ValueEdit, ValueQuery, ValueReply, ValueRequest,
+    ValueStep,
 };
 
 /// A key in alice's slot, so that [`Mesh::roles`] applies to it.
@@ -13,8 +13,7 @@ pub(super) fn key() -> ValueKey {
 }
 
 fn operation(step: ValueStep) -> Ask {
-    let request = Arc::new(ValueRequest::Run(step.into()));
-    Ask::Operation(Body::Values(ValueOperation { request, moved: false }))
+    Ask::Operation(Body::Values(ValueRequest::Run(step.into()).into()))
 }
 
 pub(super) fn lock(holder: &'static str) -> Ask {

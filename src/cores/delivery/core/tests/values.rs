@@ -1,8 +1,6 @@
 //! Values: reads without a request, and requests that are handled together.
 use super::*;
-use crate::protocol::value::{
-    KeySpace, Lifespan, ValueEdit, ValueOperation, ValueQuery, ValueRequest, ValueStep,
-};
+use crate::protocol::value::{KeySpace, Lifespan, ValueEdit, ValueQuery, ValueRequest, ValueStep};
 
 /// Different keys that the owner of alice's slot owns.
 fn keys(mesh: &Mesh) -> impl Iterator<Item = ValueKey> {
@@ -13,8 +11,7 @@ fn keys(mesh: &Mesh) -> impl Iterator<Item = ValueKey> {
 
 fn set(key: ValueKey) -> Ask {
     let step = ValueStep::new(key, ValueEdit::Set("v".into(), Lifespan::Endless));
-    let request = Arc::new(ValueRequest::Run(step.into()));
-    Ask::Operation(Body::Values(ValueOperation { request, moved: false }))
+    Ask::Operation(Body::Values(ValueRequest::Run(step.into()).into()))
 }
 
 #[test]

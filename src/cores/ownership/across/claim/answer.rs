@@ -61,7 +61,6 @@ impl Ownership {
                     rejected.push(SlotEpoch { slot, epoch: higher });
                     continue;
                 }
-                self.node.doubtful.resolve(slot, term);
                 let state = self.slots.get_mut(slot).filter(|state| state.holds());
                 if let Some((state, digest)) = state.and_then(|it| it.digest().map(|of| (it, of))) {
                     digests.push(SlotDigest { slot, digest });

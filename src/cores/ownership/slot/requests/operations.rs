@@ -92,13 +92,7 @@ impl OwnedSlot<'_> {
             Body::Publish { message, key } => {
                 return self.publish((id, known), (channel, options), key, message, cx);
             }
-            Body::User(change)
-                if known && {
-                    let record = self.holding().and_then(|holding| holding.user(&channel));
-                    let last = record.and_then(|record| record.last(&change.field()));
-                    cx.node.doubtful.may_have_undone((self.id, id), &change, last)
-                } =>
-            {
+            Body::User(change) if known && self.may_be_undone(id, &channel, &change) => {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
             Body::User(change) => self.change_user((id, known), (channel, ttl_ms), change, cx),
