@@ -67,7 +67,7 @@ rules! {
     ReadBehindShown = "read-behind-shown",
     /// While a holder may be missing, the owner calls no position lost.
     NoVerdictWhileIncomplete = "no-verdict-while-incomplete",
-    /// A client that has seen a publication which no disk kept doesn't resume.
+    /// A client that has seen a publication which the owner lacks doesn't resume.
     LossIsTold = "loss-is-told",
     /// A new owner commits what it took over with a slot before it answers reads.
     SettleFirst = "settle-first",

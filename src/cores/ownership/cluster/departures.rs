@@ -97,11 +97,6 @@ impl Departures {
         self.seen.get(&node).is_some_and(|departed| departed.member)
     }
 
-    /// Whether this node has seen another one, or has heard that it vanished, as far as that is remembered.
-    pub(crate) fn has_met(&self, node: Incarnation) -> bool {
-        self.known.contains(&node)
-    }
-
     /// For how long a gateway that isn't alive has been gone, counted from the first call about it.
     pub(crate) fn absent_ms(&mut self, gateway: Incarnation, now: Millis) -> u64 {
         if self.absent.len() > KNOWN_MAX {

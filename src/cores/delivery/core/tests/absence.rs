@@ -44,3 +44,22 @@ fn an_attribute_that_is_deleted_while_all_holders_are_away_stays_deleted() {
     heal(&mut mesh);
     assert_eq!(mesh.get(gateway), [("theme".into(), "dark".into())]);
 }
+
+#[test]
+fn a_client_does_not_resume_behind_what_was_lost_with_both_holders() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, third] = mesh.roles();
+    // The third node stands in for the follower, and keeps its copy afterwards.
+    go_on_without(&mut mesh, &[follower], 1_000);
+    mesh.publish(owner, "kept");
+    heal(&mut mesh);
+    let Reply::Published { position: Some(lost), .. } = mesh.ask(owner, publication("lost")) else {
+        panic!("not published");
+    };
+    let new = Incarnation(4);
+    mesh.cores.insert(new, Core::new(new, SETTINGS, 4));
+    go_on_without(&mut mesh, &[owner, follower], 12_000);
+    assert_eq!(mesh.history(third), Ok(1));
+    let resume = Ask::Subscribe { client: ClientId(1), info: None, recover: Recover::From(lost) };
+    assert!(matches!(mesh.ask(third, resume), Reply::Subscribed(it) if !it.recovered));
+}

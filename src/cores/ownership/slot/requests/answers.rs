@@ -156,7 +156,7 @@ impl OwnedSlot<'_> {
         };
         let resume = match recover {
             Recover::From(position) => known
-                .filter(|stream| !has_lost(stream, position, cx))
+                .filter(|stream| !stream.lacks(position) || without(Rule::LossIsTold))
                 .map_or(Resume::Unknown, |stream| stream.resume(position, most)),
             // An offset without an epoch comes here only if there is no stream, or if the stream has begun
             // anew since.
@@ -254,14 +254,6 @@ impl OwnedSlot<'_> {
             waiting.is_some_and(|it| place.offset == 0 || it.index == place.epoch.index)
         })
     }
-}
-
-/// Whether a client at this position has seen a publication that counts as lost. An owner that this node has met may go
-/// on in another part of the cluster, and bring it back. After all nodes were down, nobody has met the earlier owners.
-fn has_lost(stream: &Stream, position: Position, cx: &SlotContext<'_>) -> bool {
-    stream.lacks(position)
-        && !cx.node.departures.has_met(position.epoch.epoch.owner)
-        && !without(Rule::LossIsTold)
 }
 
 /// The lane of an answer. Deliveries must follow the answer to a subscriber, so that one stays in their lane.
