@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Parser;
+use orbweb::config::Partition;
 
 use super::fault::Class;
 
@@ -23,6 +24,9 @@ pub(super) struct Arguments {
     /// Kill as many nodes at once as there are copies, which is more than is promised: the run must fail
     #[arg(long)]
     pub(super) overkill: bool,
+    /// Run the nodes with `partition = "majority"`: values must then be linearizable under all faults
+    #[arg(long)]
+    pub(super) majority: bool,
     /// How many clients of npm `centrifuge` to run beside the virtual ones; `.ci/test setup` installs it
     #[arg(long, value_name = "CLIENTS", default_value_t = 0)]
     pub(super) sdk: usize,
@@ -55,6 +59,11 @@ impl Arguments {
         Ok(binary.canonicalize()?)
     }
 
+    /// The nodes' setting `partition`.
+    pub(super) fn partition(&self) -> Partition {
+        if self.majority { Partition::Majority } else { Partition::Serve }
+    }
+
     /// The command that plays the same schedule.
     pub(super) fn again(&self, seed: u64) -> String {
         let lasting = humantime::format_duration(self.lasting).to_string().replace(' ', "");
@@ -65,6 +74,9 @@ impl Arguments {
         }
         if self.overkill {
             command += " --overkill";
+        }
+        if self.majority {
+            command += " --majority";
         }
         if self.sdk > 0 {
             command += &format!(" --sdk {}", self.sdk);

@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use orbweb::config::Partition;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -45,7 +46,7 @@ pub(super) struct Processes {
 impl Processes {
     /// Makes the hosts, on which nothing runs yet.
     pub(super) async fn new(arguments: &Arguments, seed: u64) -> anyhow::Result<Self> {
-        let setup = setup::draw(seed);
+        let setup = setup::draw(seed, arguments.partition());
         Ok(Self {
             hosts: Hosts::make(setup.nodes).await?,
             doors: TcpDoors::new(setup.nodes),
@@ -64,10 +65,11 @@ impl Processes {
         })
     }
 
-    /// Starts all nodes, the first as a cluster of its own, and the clients when all are ready.
+    /// Starts all nodes, and the clients when all are ready. The first node starts as a cluster of its own,
+    /// except with `majority`, which needs all nodes in `join`.
     pub(super) async fn start(&mut self, sdks: usize) -> anyhow::Result<()> {
         for node in 0..self.setup.nodes {
-            self.start_node(node, node > 0)?;
+            self.start_node(node, node > 0 || self.setup.partition == Partition::Majority)?;
         }
         self.ready().await?;
         for number in 0..self.setup.clients {

@@ -12,7 +12,7 @@ pub(super) const API_KEY: &str = "all-the-threads-lead-here";
 
 /// The virtual clients publish only as much as a machine with two cores can bear beside five nodes. A client
 /// that was away for the longest fault must still get all that it missed.
-pub(super) fn draw(seed: u64) -> Setup {
+pub(super) fn draw(seed: u64, partition: Partition) -> Setup {
     let mut random = StdRng::seed_from_u64(seed ^ 0x5e70);
     let clients = random.random_range(30..=36);
     Setup {
@@ -33,7 +33,7 @@ pub(super) fn draw(seed: u64) -> Setup {
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,
         skewed: false,
         strangers: 0,
-        partition: Partition::Serve,
+        partition,
         weather: Weather::default(),
     }
 }
@@ -41,10 +41,14 @@ pub(super) fn draw(seed: u64) -> Setup {
 /// Pings are frequent, so that a client of a node that stands still soon turns to another.
 pub(super) fn configuration(setup: &Setup) -> String {
     let Setup { copies, slots, shards, .. } = setup;
+    let partition = match setup.partition {
+        Partition::Serve => "serve",
+        Partition::Majority => "majority",
+    };
     let namespace = "history_size = 10000\nhistory_ttl = \"10m\"\nrecovery = true\n\
                      allow_subscribe = true\nallow_publish = true\n";
     format!(
-        "copies = {copies}\nslots = {slots}\n\
+        "copies = {copies}\nslots = {slots}\npartition = \"{partition}\"\n\
          [client]\nallow_anonymous = true\nshards = {shards}\n\
          ping_interval = \"5s\"\npong_timeout = \"3s\"\n\
          [token]\nhmac_secret = \"{TOKEN_KEY}\"\n\

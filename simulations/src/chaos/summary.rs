@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
+use orbweb::config::Partition;
 use serde::Serialize;
 
 use super::fault::Class;
@@ -23,6 +24,8 @@ pub(super) struct Summary {
     nodes: usize,
     copies: u8,
     slots: u16,
+    /// Whether the nodes ran with `partition = "majority"`.
+    majority: bool,
     clients: usize,
     real_sdk_clients: usize,
     rounds: u64,
@@ -87,6 +90,7 @@ impl Summary {
             nodes: setup.nodes,
             copies: setup.copies,
             slots: setup.slots,
+            majority: setup.partition == Partition::Majority,
             clients: setup.clients,
             real_sdk_clients: history.epochless.len(),
             rounds: progress.rounds,
