@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use crate::cluster::conditions::Cut;
 
 /// Up to this percentage of lost datagrams, no node is taken for dead.
-const BEARABLE_LOSS: u64 = 3;
+pub(super) const BEARABLE_LOSS: u64 = 3;
 
 /// Kinds of faults, as the summary counts them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]

@@ -1,17 +1,21 @@
 //! One host for each node: a network namespace with one address, on a switch that this process is on, too.
 //! `nft` drops what goes from one node to another where it arrives. Clients run in this process and reach
 //! every node all the time.
+use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
+use std::rc::Rc;
 
 use anyhow::{Context as _, ensure};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
+use super::values::{Observer, now_us};
 use crate::cluster::conditions::{Conditions, Cut};
 
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
+pub(super) const REDIS_PORT: u16 = 6_379;
 /// The last byte of this process's address.
 const OWN: u8 = 254;
 
@@ -19,11 +23,15 @@ const OWN: u8 = 254;
 pub(super) struct Hosts {
     number: usize,
     conditions: Conditions,
+    observer: Rc<RefCell<Observer>>,
 }
 
 impl Hosts {
     /// Makes the hosts. This process must be in a network of its own that is still empty.
-    pub(super) async fn make(number: usize) -> anyhow::Result<Self> {
+    pub(super) async fn make(
+        number: usize,
+        observer: Rc<RefCell<Observer>>,
+    ) -> anyhow::Result<Self> {
         // Names of namespaces are files; with this mount, only this run sees them.
         run("mkdir -p /run/netns").await?;
         run("mount -t tmpfs chaos /run/netns").await?;
@@ -40,7 +48,7 @@ impl Hosts {
             run(&format!("ip -n {host} link set eth0 up")).await?;
             run(&format!("ip -n {host} link set lo up")).await?;
         }
-        Ok(Self { number, conditions: Conditions::default() })
+        Ok(Self { number, conditions: Conditions::default(), observer })
     }
 
     /// Cuts a part off from the rest.
@@ -68,6 +76,7 @@ impl Hosts {
     }
 
     async fn apply(&self) -> anyhow::Result<()> {
+        self.observer.borrow_mut().observe_network(&self.conditions, now_us());
         for node in 0..self.number {
             let rules = self.rules(node);
             let mut nft = Command::new("ip")
@@ -136,6 +145,10 @@ pub(super) fn client_address(node: usize) -> SocketAddr {
 
 pub(super) fn mesh_address(node: usize) -> SocketAddr {
     (address(node), MESH_PORT).into()
+}
+
+pub(super) fn redis_address(node: usize) -> SocketAddr {
+    (address(node), REDIS_PORT).into()
 }
 
 /// Runs a command of words without spaces, which must succeed.

@@ -18,7 +18,7 @@ impl Processes {
         match &faults.fault {
             Fault::Kill { nodes, at_once } => return self.kill_and_restart(nodes, *at_once).await,
             Fault::Pause { node, ms } => {
-                self.node(*node)?.stop()?;
+                self.stop(*node)?;
                 self.lasts(*ms, amid).await?;
                 self.node(*node)?.go_on()?;
             }
@@ -91,7 +91,7 @@ impl Processes {
         let (began, mut amid) = (Instant::now(), amid);
         let runs = STARVE_EVERY * percent as u32 / 100;
         while began.elapsed() < Duration::from_millis(ms) {
-            self.node(starving)?.stop()?;
+            self.stop(starving)?;
             sleep(STARVE_EVERY - runs).await;
             self.node(starving)?.go_on()?;
             sleep(runs).await;

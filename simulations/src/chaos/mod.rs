@@ -5,8 +5,9 @@
 //! In reading order: `options` is the command line, `apart` gives the run processes and a network of its own,
 //! `schedule` draws `fault`s from the seed, and `setup` the sizes. `hosts` is the network, `node` is a
 //! process, and `questions` asks it. `doors` and `balancer` lead clients to nodes, and `sdk` is a real
-//! client. `processes` holds all of them together, `inflict` carries out faults, and `rest` waits until all
-//! is well. `run` plays the schedule, and `summary` reports the result.
+//! client. `values` uses and checks values, through the client in `redis`. `processes` holds all of them
+//! together, `inflict` carries out faults, and `rest` waits until all is well.
+//! `run` plays the schedule, and `summary` reports the result.
 mod apart;
 mod balancer;
 mod doors;
@@ -17,12 +18,14 @@ mod node;
 mod options;
 mod processes;
 mod questions;
+mod redis;
 mod rest;
 mod run;
 mod schedule;
 mod sdk;
 mod setup;
 mod summary;
+mod values;
 
 use std::process::ExitCode;
 

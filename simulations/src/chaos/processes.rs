@@ -17,6 +17,7 @@ use super::options::{self, Arguments};
 use super::questions::Questions;
 use super::sdk::Sdk;
 use super::setup;
+use super::values::{Values, now_us};
 use crate::cluster::client::{self, Client, Doing};
 use crate::cluster::history;
 use crate::cluster::setup::{Setup, inbox, name};
@@ -29,6 +30,7 @@ pub(super) struct Processes {
     pub(super) doors: TcpDoors,
     pub(super) questions: Questions,
     pub(super) history: history::Shared,
+    pub(super) values: Values,
     pub(super) trace: Trace,
     /// How often clients were told to ask for presence.
     pub(super) asked: u64,
@@ -47,11 +49,13 @@ impl Processes {
     /// Makes the hosts, on which nothing runs yet.
     pub(super) async fn new(arguments: &Arguments, seed: u64) -> anyhow::Result<Self> {
         let setup = setup::draw(seed, arguments.partition());
+        let values = Values::new(&setup, seed);
         Ok(Self {
-            hosts: Hosts::make(setup.nodes).await?,
+            hosts: Hosts::make(setup.nodes, values.observer.clone()).await?,
             doors: TcpDoors::new(setup.nodes),
             questions: Questions::new(),
             history: history::Shared::default(),
+            values,
             trace: Trace::new(arguments.trace),
             asked: 0,
             installation: Installation::new(arguments.orbweb()?, &options::folder()?, &setup)?,
@@ -92,9 +96,16 @@ impl Processes {
     pub(super) async fn kill(&mut self, node: usize) -> anyhow::Result<()> {
         let killed = self.nodes.remove(&node).context("killed a node that doesn't run")?;
         self.doors.shut(node);
+        self.values.observer.borrow_mut().observe_kill(node, now_us());
         killed.kill().await?;
         self.trace.tell(format_args!("node {} killed", name(node)));
         Ok(())
+    }
+
+    /// Stops a node by SIGSTOP.
+    pub(super) fn stop(&self, node: usize) -> anyhow::Result<()> {
+        self.values.observer.borrow_mut().observe_stop(node, now_us());
+        self.node(node)?.stop()
     }
 
     pub(super) fn node(&self, node: usize) -> anyhow::Result<&Node> {

@@ -16,6 +16,7 @@ use super::options::Arguments;
 use super::processes::Processes;
 use super::schedule::{Kills, Round, Schedule};
 use super::summary::{self, Summary};
+use super::values::ValueCounts;
 use crate::checkers::names::Names;
 use crate::checkers::{contiguous, in_order, once};
 use crate::cluster::client::Doing;
@@ -35,6 +36,7 @@ pub(super) struct Progress {
     /// How long it took from the end of each fault until all agreed.
     pub(super) healed: BTreeMap<Class, Vec<Duration>>,
     pub(super) duplicates: usize,
+    pub(super) values: ValueCounts,
     names: Names,
 }
 
@@ -109,6 +111,7 @@ async fn play_round(
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
     processes.tell_clients(Doing::Publish);
+    processes.values.start_clients();
     let gaps = processes.history.borrow().gaps();
     sleep(Duration::from_millis(*busy_ms)).await;
     processes.trace.tell(format_args!("{faults:?}"));
@@ -119,8 +122,13 @@ async fn play_round(
     }
     let healed = processes.inflict(faults).await?;
     progress.healed.entry(class).or_default().push(healed);
+    processes.values.stop_clients().await?;
     let rested = processes.rest().await;
-    check(faults, rested, gaps, processes, progress)?;
+    let values = processes.values.check_round().await.map(|counts| {
+        println!("{:>8} ms  values: {counts}", clock::now_ms());
+        progress.values.add(&counts);
+    });
+    check(faults, [rested, values], gaps, processes, progress)?;
     progress.rounds += 1;
     let mut history = processes.history.borrow_mut();
     println!(
@@ -138,7 +146,7 @@ async fn play_round(
 /// Checks all that is promised in spite of the fault. The failure lists all that was broken.
 fn check(
     faults: &Faults,
-    rested: anyhow::Result<()>,
+    [rested, values]: [anyhow::Result<()>; 2],
     gaps_before: usize,
     processes: &Processes,
     progress: &mut Progress,
@@ -147,6 +155,7 @@ fn check(
     let split = faults.splits();
     let mut verdicts = vec![
         rested,
+        values,
         progress.names.check_seen(&history),
         contiguous::check(&history, split),
         once::check(&history, split),
@@ -168,7 +177,7 @@ fn no_gaps(gaps: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if no round was played, or if nothing was acknowledged, received or resumed.
+/// Fails if no round was played, or if nothing was acknowledged, received or resumed, or if no values were checked.
 fn something_was_shown(processes: &Processes, progress: &Progress) -> anyhow::Result<()> {
     let history = processes.history.borrow();
     for (what, number) in [
@@ -181,5 +190,5 @@ fn something_was_shown(processes: &Processes, progress: &Progress) -> anyhow::Re
             bail!("no {what}: nothing was shown");
         }
     }
-    Ok(())
+    progress.values.check_coverage()
 }

@@ -4,11 +4,14 @@ use orbweb::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use super::hosts::REDIS_PORT;
 use crate::cluster::conditions::Weather;
 use crate::cluster::setup::{KEPT, KEPT_FOR, Setup, TOKEN_KEY};
 
 /// The key of the server API, with which the run asks nodes.
 pub(super) const API_KEY: &str = "all-the-threads-lead-here";
+/// The password of the Redis port.
+pub(super) const REDIS_PASSWORD: &str = "one-history-for-each-slot";
 
 /// The virtual clients publish only as much as a machine with two cores can bear beside five nodes. A client
 /// that was away for the longest fault must still get all that it missed.
@@ -53,6 +56,7 @@ pub(super) fn configuration(setup: &Setup) -> String {
          ping_interval = \"5s\"\npong_timeout = \"3s\"\n\
          [token]\nhmac_secret = \"{TOKEN_KEY}\"\n\
          [api]\nkeys = [\"{API_KEY}\"]\n\
+         [redis]\nlisten = \"0.0.0.0:{REDIS_PORT}\"\npassword = \"{REDIS_PASSWORD}\"\n\
          [inbox]\n{namespace}\
          [namespaces.chat]\n{namespace}presence = true\nallow_presence = true\n"
     )

@@ -10,6 +10,7 @@ use super::fault::Class;
 use super::options;
 use super::processes::Processes;
 use super::run::Progress;
+use super::values::ValueCounts;
 use crate::checkers::delivered;
 use crate::cluster::clock;
 
@@ -45,6 +46,8 @@ pub(super) struct Summary {
     lost: usize,
     /// Publications that came again, because two parts had served at once.
     duplicates: usize,
+    /// Operations at the Redis port, in the rounds that passed.
+    values: ValueCounts,
     /// The time from the end of a fault (of a kill: from the death) until all agreed.
     heal_ms: BTreeMap<String, Heal>,
     failure: Option<String>,
@@ -106,6 +109,7 @@ impl Summary {
             gaps_announced: history.gaps(),
             lost: delivered::lost(&history),
             duplicates: progress.duplicates,
+            values: progress.values.clone(),
             heal_ms: healed.map(|(class, took)| (class.to_string(), Heal::of(took))).collect(),
             failure: failure.map(str::to_owned),
         }

@@ -1,0 +1,64 @@
+//! A client of a node's Redis port (RESP2). It never repeats a command.
+use anyhow::{Context as _, bail, ensure};
+use bytes::BytesMut;
+use orbweb::redis::resp::{Resp, RespVersion};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+
+use super::hosts::redis_address;
+use super::setup::REDIS_PASSWORD;
+
+/// A connection that has logged in.
+pub(super) struct RedisClient(BufReader<TcpStream>);
+
+impl RedisClient {
+    pub(super) async fn connect(node: usize) -> anyhow::Result<Self> {
+        let stream = TcpStream::connect(redis_address(node)).await?;
+        stream.set_nodelay(true)?;
+        let mut client = Self(BufReader::new(stream));
+        let replies = client.call(&[format!("AUTH {REDIS_PASSWORD}")]).await?;
+        ensure!(replies == [Resp::OK], "AUTH got {replies:?}");
+        Ok(client)
+    }
+
+    /// Sends commands as a pipeline, and returns a reply for each. Spaces separate the words of a command. After an
+    /// error or a cancellation, the connection is of no further use.
+    pub(super) async fn call(&mut self, commands: &[String]) -> anyhow::Result<Vec<Resp>> {
+        let mut request = BytesMut::new();
+        for command in commands {
+            let words = command.split(' ').map(Resp::bulk).collect();
+            Resp::Array(words).write(RespVersion::Two, &mut request);
+        }
+        self.0.get_mut().write_all(&request).await?;
+        self.read_replies(commands.len()).await
+    }
+
+    async fn read_replies(&mut self, count: usize) -> anyhow::Result<Vec<Resp>> {
+        let mut replies = Vec::new();
+        for _ in 0..count {
+            replies.push(Box::pin(self.read_reply()).await?);
+        }
+        Ok(replies)
+    }
+
+    /// Strings must not contain line breaks.
+    async fn read_reply(&mut self) -> anyhow::Result<Resp> {
+        let line = self.read_line().await?;
+        Ok(match line.split_at_checked(1) {
+            Some(("+", text)) => Resp::Status(text.to_owned().into()),
+            Some(("-", text)) => Resp::error(text.to_owned()),
+            Some((":", number)) => Resp::Integer(number.parse()?),
+            Some(("$", "-1")) => Resp::Nil,
+            Some(("$", _)) => Resp::bulk(self.read_line().await?),
+            Some(("*", "-1")) => Resp::NilArray,
+            Some(("*", count)) => Resp::Array(self.read_replies(count.parse()?).await?),
+            _ => bail!("{line:?} isn't RESP2"),
+        })
+    }
+
+    async fn read_line(&mut self) -> anyhow::Result<String> {
+        let mut line = String::new();
+        self.0.read_line(&mut line).await?;
+        Ok(line.strip_suffix("\r\n").context("the connection was closed")?.to_owned())
+    }
+}

@@ -1,0 +1,99 @@
+//! I18 for real processes: clients of all nodes use values through the Redis port, and their histories must be
+//! linearizable. Each round has new keys.
+//!
+//! In reading order: `workload` draws operations, `commands` translates them, and `client` sends them. `record` has the
+//! histories and checks them. `observer` decides how much of them must be linearizable.
+mod client;
+mod commands;
+mod observer;
+mod record;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::clock;
+use crate::cluster::setup::Setup;
+use client::ValueClient;
+pub(super) use observer::Observer;
+use record::Record;
+pub(super) use record::ValueCounts;
+use workload::Workload;
+
+/// How many histories of each workload are written at a time. Each has a tag of its own, so a fault of any node is
+/// likely to hit the owner of one and a follower of another.
+const LANES_PER_WORKLOAD: usize = 3;
+
+/// The clients of values, and what they have recorded in this round.
+pub(super) struct Values {
+    pub(super) observer: Rc<RefCell<Observer>>,
+    record: Rc<RefCell<Record>>,
+    nodes: usize,
+    clients: JoinSet<anyhow::Result<()>>,
+    stop: CancellationToken,
+    random: StdRng,
+}
+
+impl Values {
+    pub(super) fn new(setup: &Setup, seed: u64) -> Self {
+        Self {
+            observer: Rc::new(RefCell::new(Observer::new(setup))),
+            record: Rc::default(),
+            nodes: setup.nodes,
+            clients: JoinSet::new(),
+            stop: CancellationToken::new(),
+            random: StdRng::seed_from_u64(seed ^ 0x7a1e5),
+        }
+    }
+
+    /// Starts a client at each node for each lane. So a slot that doesn't answer holds up no other.
+    pub(super) fn start_clients(&mut self) {
+        self.stop = CancellationToken::new();
+        for workload in Workload::ALL.repeat(LANES_PER_WORKLOAD) {
+            let lane = self.record.borrow_mut().add_lane(workload);
+            for node in 0..self.nodes {
+                let random = StdRng::seed_from_u64(self.random.random());
+                self.clients.spawn_local(self.client(node).run(lane, random, self.stop.clone()));
+            }
+        }
+    }
+
+    /// Waits until each client has ended its last operation.
+    pub(super) async fn stop_clients(&mut self) -> anyhow::Result<()> {
+        self.stop.cancel();
+        while let Some(ended) = self.clients.join_next().await {
+            ended??;
+        }
+        Ok(())
+    }
+
+    /// Reads all keys of the round at each node, so that a lost write shows. Then checks the histories, and forgets
+    /// them. All nodes must be ready.
+    pub(super) async fn check_round(&self) -> anyhow::Result<ValueCounts> {
+        let mut reads = Ok(());
+        for node in 0..self.nodes {
+            if reads.is_ok() {
+                reads = self.client(node).read_all().await;
+            }
+        }
+        let counts = self.record.borrow_mut().check_round(&self.observer.borrow())?;
+        self.observer.borrow_mut().forget_faults();
+        reads.map(|()| counts)
+    }
+
+    fn client(&self, node: usize) -> ValueClient {
+        ValueClient::new(node, self.record.clone(), self.observer.clone())
+    }
+}
+
+/// The time in histories: microseconds since the run began.
+pub(super) fn now_us() -> u64 {
+    clock::elapsed().as_micros() as u64
+}

@@ -1,0 +1,51 @@
+//! What clients do with the keys of one history.
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use serde::Serialize;
+
+use crate::checkers::linearizable::Operation;
+
+/// The keys of [`Workload::Accounts`].
+const ACCOUNTS: usize = 3;
+/// The share of reads among the operations.
+const READS: f64 = 0.4;
+/// Amounts are drawn up to this number, so that one write can hardly pass for another.
+const AMOUNT_MAX: i64 = 1_000_000;
+
+/// A use of values.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Workload {
+    Counter,
+    /// Any client may release the lock, also one that doesn't hold it.
+    Lock,
+    /// Transfers between accounts, each in a transaction.
+    Accounts,
+}
+
+impl Workload {
+    pub(super) const ALL: [Self; 3] = [Self::Counter, Self::Lock, Self::Accounts];
+
+    pub(super) fn draw(self, random: &mut StdRng) -> Operation {
+        if random.random_bool(READS) {
+            return self.read();
+        }
+        let amount = random.random_range(1..=AMOUNT_MAX);
+        match self {
+            Self::Counter => Operation::Add(0, amount),
+            Self::Lock if random.random_bool(0.5) => Operation::SetIfAbsent(0, amount),
+            Self::Lock => Operation::Delete(0),
+            Self::Accounts => {
+                let from = random.random_range(0..ACCOUNTS);
+                let to = (from + random.random_range(1..ACCOUNTS)) % ACCOUNTS;
+                Operation::Transfer { from, to, amount }
+            }
+        }
+    }
+
+    /// A read of all keys.
+    pub(super) fn read(self) -> Operation {
+        let keys = if self == Self::Accounts { ACCOUNTS } else { 1 };
+        Operation::Read((0..keys).collect())
+    }
+}
