@@ -1,7 +1,8 @@
 /* The replication of one slot's values with partition = "majority": five nodes, two copies.
    Any node may claim at any time, and any message may be lost, so this covers partitions and pauses.
    Checked: each acknowledged history continues the one that was acknowledged before it.
-   Not modelled: restarts, changes of the membership, leases, replies.
+   One node that is no replica may restart, and forget its promise and the replica set.
+   Not modelled: restarts of replicas, changes of the membership, leases, replies.
 
    -DWITHOUT_x switches one rule off; the check must then fail. */
 #define NODES 5
@@ -13,7 +14,11 @@
 
 #define BIT(node) (1 << (node))
 #define COUNT(mask) (((mask) & 1) + ((mask) >> 1 & 1) + ((mask) >> 2 & 1) + ((mask) >> 3 & 1) + ((mask) >> 4 & 1))
+#ifdef WITHOUT_JOINING
 #define IS_MAJORITY(mask) (2 * COUNT(mask) > NODES)
+#else
+#define IS_MAJORITY(mask) (2 * COUNT((mask) & (voter == JOINING -> 15 : 31)) > NODES)
+#endif
 
 /* A table is the list of its writes, two bits each, with the epoch that last took it over. */
 byte promised[NODES], table[NODES], length[NODES], taken_over[NODES];
@@ -23,7 +28,10 @@ byte set_nodes[SETS + 1], set_epoch[SETS + 1], known[NODES];
 bit owns[NODES], is_registered[NODES];
 byte follower[NODES];
 byte epochs, sets, writes, acknowledged, acknowledged_length;
-hidden byte i, best, latest;
+/* Node 4 has kept running, has restarted, or has joined again. */
+mtype = { RUNNING, JOINING, JOINED };
+mtype voter = RUNNING;
+hidden byte i, best, latest, informed;
 
 #define IS_LATER_SET(one, other) (set_epoch[one] * 8 + one > set_epoch[other] * 8 + other)
 #define IS_LATER_TABLE(one, other) (taken_over[one] * 8 + length[one] > taken_over[other] * 8 + length[other])
@@ -40,13 +48,19 @@ inline copy(to, from) {
   table[to] = table[from]; length[to] = length[from]; taken_over[to] = taken_over[from]
 }
 
-/* The claimant hears from the nodes in `reached`. It serves only if one of them is in the latest set. */
+/* The claimant hears from the nodes in `reached`. It serves only if a majority of them knows a set, and one of
+   them is in the latest set. */
 inline claim() {
-  epochs++; best = node; latest = 0;
+  epochs++; best = node; latest = 0; informed = 0;
   for (i : 0 .. NODES - 1) {
     if
     :: reached & BIT(i) ->
        promise(i, epochs);
+#ifndef WITHOUT_KNOWING
+       if :: known[i] -> informed = informed | BIT(i) :: else fi;
+#else
+       informed = informed | BIT(i);
+#endif
        if :: IS_LATER_TABLE(i, best) -> best = i :: else fi;
        if :: IS_LATER_SET(known[i], latest) -> latest = known[i] :: else fi
     :: else
@@ -55,9 +69,8 @@ inline claim() {
   if
 #ifndef WITHOUT_WAITING
   :: !(set_nodes[latest] & reached)
-#else
-  :: false
 #endif
+  :: !IS_MAJORITY(informed)
   :: else -> copy(node, best); taken_over[node] = epochs; owns[node] = 1
   fi
 }
@@ -101,6 +114,14 @@ end:
   :: atomic {
        epochs < EPOCHS -> ANY(node); THREE_WITH_NODE;
        d_step { claim(); DONE }
+     }
+  :: d_step { voter == RUNNING -> voter = JOINING; promised[4] = 0; known[4] = 0 }
+  :: atomic { /* A node joins by catching up with a majority of the others: all but one. */
+       voter == JOINING -> ANY(other);
+       d_step {
+         for (i : 0 .. 3) { if :: i != other -> promise(4, promised[i]) :: else fi }
+         voter = JOINED; DONE
+       }
      }
   :: atomic { /* A node gets the owner's table, by a copy or by the changes. */
        AN_OWNER; ANY(other);

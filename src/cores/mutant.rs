@@ -178,6 +178,8 @@ rules! {
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a node that has restarted doesn't count for a majority.
     RestartedDontVote = "restarted-dont-vote",
+    /// A node counts for the majority of an owner only after it has joined.
+    JoinBeforeCounting = "join-before-counting",
     /// The fingerprint of a slot says which idempotency keys it has had.
     KeysAreCompared = "keys-are-compared",
     /// A field that a holder lacks, though its ranges have the field's change, doesn't come back.

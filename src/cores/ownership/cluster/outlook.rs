@@ -61,9 +61,10 @@ impl Outlook {
     }
 
     /// Whether the nodes for which `counts` is true are more than half of each stable membership. Without one, the view
-    /// stands for it.
+    /// stands for it. A node that still joins doesn't count: it may have restarted, and forgotten a promise.
     pub(crate) fn is_majority(&self, counts: impl Fn(Incarnation) -> bool) -> bool {
-        self.is_enough(counts, |counted, all| 2 * counted > all)
+        let has_joined = |node| self.view.contains(node) || without(Rule::JoinBeforeCounting);
+        self.is_enough(|node| counts(node) && has_joined(node), |counted, all| 2 * counted > all)
     }
 
     /// The same for all members, if no node is absent.

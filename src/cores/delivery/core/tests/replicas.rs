@@ -148,6 +148,15 @@ fn an_owner_in_the_minority_commits_nothing_with_a_follower_that_stands_in() {
 }
 
 #[test]
+fn a_node_that_has_restarted_gives_an_owner_in_the_minority_no_majority() {
+    let (mut mesh, [owner, follower, spare, fourth, fifth]) = five();
+    let minority = [owner, spare, restart(&mut mesh, fifth)];
+    mesh.cut = minority.into();
+    mesh.show(&minority, &[owner, follower, spare, fourth], &minority[2..]);
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 4_000), None);
+}
+
+#[test]
 fn an_owner_in_the_majority_replaces_a_silent_follower_before_the_view_changes() {
     let (mut mesh, [owner, follower, ..]) = five();
     mesh.cut = vec![follower];
