@@ -2,10 +2,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::facts::{URL_BYTES_MAX, WEIGHT_MAX};
-use super::seeds::{Resolver, SEEDS_MAX, Seed, system_resolver};
+use super::seeds::{AnsweredAt, Resolver, SEEDS_MAX, Seed, system_resolver};
 use super::{MembershipError, facts};
 use crate::config::Partition;
 use crate::memory::Headroom;
@@ -51,6 +52,8 @@ pub struct MembershipConfig {
     pub detector: Detector,
     /// Looks up the names of seeds.
     pub resolver: Resolver,
+    /// Finds the nodes behind the addresses of seeds.
+    pub answered_at: AnsweredAt,
     /// Starts the task of membership.
     pub tasks: Tasks,
 }
@@ -104,6 +107,7 @@ impl MembershipConfig {
             recovers: false,
             detector: Detector::default(),
             resolver: system_resolver(),
+            answered_at: AnsweredAt(Arc::new(|_| None)),
             tasks: Tasks::default(),
         }
     }

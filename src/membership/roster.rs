@@ -10,7 +10,7 @@ use super::links::LinkReport;
 use super::liveness::{Liveness, Sighting};
 use super::relay::relays;
 use super::reunion::Reunion;
-use super::seeds::Seeds;
+use super::seeds::{AnsweredAt, Seeds};
 use super::snapshot::{LiveMember, Snapshot, census};
 use super::stall::StallGuard;
 use super::verdicts::Verdicts;
@@ -82,6 +82,7 @@ pub struct Roster {
     tracker: ViewTracker,
     /// Only if `partition` is `majority`.
     quorum: Option<Quorum>,
+    answered_at: AnsweredAt,
     lost: BTreeMap<SocketAddr, LostMember>,
     /// When the last snapshot was made.
     observed: Millis,
@@ -110,6 +111,7 @@ impl Roster {
             links: LinkReport::default(),
             tracker: ViewTracker::new(config.id.incarnation),
             quorum: (config.partition == Partition::Majority).then(Quorum::default),
+            answered_at: config.answered_at.clone(),
             lost: BTreeMap::new(),
             observed: Millis(0),
             stirred: Millis(0),
@@ -219,7 +221,11 @@ impl Roster {
             return Vec::new();
         }
         let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
-        seeds.missing(self.me.address, &in_view.map(|member| member.address).collect())
+        let advertised: BTreeSet<SocketAddr> = in_view.map(|member| member.address).collect();
+        let is_present = |node| node == self.me.id.incarnation || view.contains(node);
+        seeds.missing(self.me.address, |address| {
+            advertised.contains(&address) || (self.answered_at.0)(address).is_some_and(is_present)
+        })
     }
 
     /// Whether `partition` lets this node serve with this view.

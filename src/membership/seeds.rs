@@ -1,6 +1,5 @@
 //! Finds the addresses of the configured seeds. Names are looked up again and again, because a seed
 //! may start late or move; IP addresses are taken as they are.
-use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -16,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::config::MembershipConfig;
 use super::facts::MemberState;
+use crate::protocol::ids::Incarnation;
 use crate::tasks;
 
 /// Maximum number of seeds of a node; two or three are enough.
@@ -40,6 +40,16 @@ pub type Resolver = Arc<dyn Fn(String) -> Lookup + Send + Sync>;
 /// Looks names up as the operating system does.
 pub fn system_resolver() -> Resolver {
     Arc::new(|name| Box::pin(async move { Ok(tokio::net::lookup_host(name).await?.collect()) }))
+}
+
+/// Says which node has answered at an address. A seed's address needn't be the one that its node advertises.
+#[derive(Clone)]
+pub struct AnsweredAt(pub Arc<dyn Fn(SocketAddr) -> Option<Incarnation> + Send + Sync>);
+
+impl fmt::Debug for AnsweredAt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AnsweredAt")
+    }
 }
 
 /// A seed as configured.
@@ -86,13 +96,17 @@ pub struct Seeds {
 }
 
 impl Seeds {
-    /// The seeds that are at none of the `present` addresses, for a node whose address is `own`. A name without an answer
+    /// The seeds at whose addresses no node `is_present`, for a node whose address is `own`. A name without an answer
     /// counts as one. A host may have an address of each IP version, so only those of one version count.
-    pub(super) fn missing(&self, own: SocketAddr, present: &BTreeSet<SocketAddr>) -> Vec<String> {
+    pub(super) fn missing(
+        &self,
+        own: SocketAddr,
+        is_present: impl Fn(SocketAddr) -> bool,
+    ) -> Vec<String> {
         let is_like_own = |address: &SocketAddr| address.is_ipv4() == own.is_ipv4();
         let all_count = !self.addresses.iter().any(is_like_own);
         let counted = self.addresses.iter().filter(|address| all_count || is_like_own(address));
-        let missing = counted.filter(|address| !present.contains(*address));
+        let missing = counted.filter(|address| !is_present(**address));
         missing.map(SocketAddr::to_string).chain(self.unanswered.iter().cloned()).collect()
     }
 
@@ -205,8 +219,8 @@ mod tests {
         let addresses = ["10.0.0.2:1", "10.0.0.3:1", "[fd00::2]:1", "[fd00::3]:1"].map(address);
         let unanswered = vec!["n4:1".to_owned()];
         let seeds = Seeds { addresses: addresses.to_vec(), foreign: true, unanswered };
-        let present = BTreeSet::from([address("10.0.0.2:1")]);
-        assert_eq!(seeds.missing(address("10.0.0.1:1"), &present).len(), 2);
+        let missing = seeds.missing(address("10.0.0.1:1"), |at| at == address("10.0.0.2:1"));
+        assert_eq!(missing, ["10.0.0.3:1", "n4:1"]);
     }
 
     #[test]

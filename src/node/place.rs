@@ -96,6 +96,7 @@ pub(super) fn join(
     membership.redis = me.redis;
     membership.recovers = me.recovers;
     membership.detector.gossip_interval = config.gossip_interval;
+    membership.answered_at.0 = Arc::new(peers.answered_at());
     membership.tasks = tasks.by.clone();
     let (linked, linked_in) = watch::channel(Vec::new());
     tasks.part("list of links", pass_links(peers.linked(), linked));

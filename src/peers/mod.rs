@@ -290,6 +290,18 @@ impl Peers {
         self.mesh.dials.unreached()
     }
 
+    /// Returns a function that says which node has answered last at an address. That may be this node itself.
+    pub fn answered_at(&self) -> impl Fn(SocketAddr) -> Option<Incarnation> + Send + Sync + use<> {
+        let mesh = Arc::downgrade(&self.mesh);
+        move |address| {
+            let mesh = mesh.upgrade()?;
+            let is_own =
+                |it: &Unreached| it.address == address && it.cause == UnreachedCause::Itself;
+            let own = || mesh.dials.unreached().iter().any(is_own).then(|| mesh.me());
+            mesh.answered.at(address).or_else(own)
+        }
+    }
+
     /// Counters of all links together.
     pub fn stats(&self) -> PeersStats {
         PeersStats {
