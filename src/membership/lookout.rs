@@ -142,9 +142,7 @@ impl Lookout {
         let seen = outlook(snapshot, self.slots, repaired, now, &mut self.gate, &mut self.cache);
         let mut seen = Outlook { has_older_nodes, ..seen };
         self.unseen.retain(|name| snapshot.members.iter().all(|member| member.id.name != *name));
-        if seen.memberships.is_some() {
-            seen.absent.extend(self.unseen.iter().map(NodeName::to_string));
-        }
+        seen.absent.extend(self.unseen.iter().map(NodeName::to_string));
         if self.last.as_ref().is_some_and(|last| is_same(last, &seen)) {
             return None;
         }

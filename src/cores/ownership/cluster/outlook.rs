@@ -42,8 +42,8 @@ pub struct Outlook {
     pub dead: Vec<Incarnation>,
     /// With `partition = "majority"`, the stable memberships that this node counts.
     pub memberships: Option<BTreeSet<Vec<NameHash>>>,
-    /// With `partition = "majority"`, the seeds that aren't in the view, and the members that this node's disk names and
-    /// that it hasn't seen since. They are the only evidence of other nodes once a whole majority has restarted.
+    /// The members that this node's disk names and that it hasn't seen since, and with `partition = "majority"` the seeds
+    /// that aren't in the view. They are the only evidence of other nodes once all nodes here have restarted.
     pub absent: Vec<String>,
 }
 
@@ -86,6 +86,11 @@ impl Outlook {
         memberships.iter().all(|names| {
             is_enough(names.iter().filter(|name| counted.contains(name)).count(), names.len())
         })
+    }
+
+    /// Whether so many nodes are absent that they may be all holders of a slot.
+    pub(crate) fn may_miss_all_holders(&self) -> bool {
+        self.absent.len() >= self.copies_wanted()
     }
 
     /// Whether a node wants to enter the view.

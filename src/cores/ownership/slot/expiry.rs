@@ -39,7 +39,8 @@ impl SlotState {
         let mine = owns || claims || outlook.is_holder(cx.node.me, self.id);
         let coverage = self.coverage();
         let misses_replicas = cx.node.registry.misses_replicas(self.id);
-        let awaits_holders = self.owner().is_some_and(|owned| owned.awaits_holders(cx.now));
+        let awaits_holders =
+            self.owner().is_some_and(|owned| owned.awaits_holders(cx.node, cx.now));
         let Some(holding) = self.holding_mut() else { return };
         let may_keep_tombstones =
             cx.node.memory.usage.is_half_free() && !without(Rule::KeepTombstones);

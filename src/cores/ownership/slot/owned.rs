@@ -84,8 +84,9 @@ impl Owned {
     }
 
     /// Whether the slot was won without so many nodes that only they may hold some records, and these may still come back.
-    pub(crate) fn awaits_holders(&self, now: Millis) -> bool {
-        self.missing.lacking_until > self.won && now.since(self.won) < AWAITED_MS
+    pub(crate) fn awaits_holders(&self, node: &SlotHost, now: Millis) -> bool {
+        (self.missing.lacking_until > self.won || node.outlook.may_miss_all_holders())
+            && now.since(self.won) < AWAITED_MS
     }
 
     /// Whether a missing node may hold something that isn't known here.

@@ -141,6 +141,21 @@ fn a_key_that_is_deleted_while_all_replicas_are_missing_stays_deleted() {
 }
 
 #[test]
+fn by_default_nodes_that_have_all_restarted_report_their_slots_and_remember_deletions() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five();
+    let rest = rest.map(|node| restart(&mut mesh, node));
+    (mesh.stable, mesh.seeds) = (None, vec![owner, follower]);
+    go_on_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(is_granted(mesh.ask(rest[0], unlock())), Ok(false));
+    assert_eq!(missing(&mesh).nodes.len(), 2);
+    heal(&mut mesh);
+    // The owner has just seen the earlier processes vanish.
+    mesh.run(2_000);
+    assert_eq!(holder(mesh.ask(owner, read())), None);
+    assert_eq!(missing(&mesh), MissingValues::default());
+}
+
+#[test]
 fn an_owner_in_the_minority_commits_nothing_with_a_follower_that_stands_in() {
     let (mut mesh, [owner, _, spare, ..]) = five();
     mesh.cut = vec![owner, spare];

@@ -109,6 +109,23 @@ impl ValueEvidence {
         leased.copied().unwrap_or_default()
     }
 
+    /// The nodes that may have values which a slot lacks when it goes on.
+    fn left_behind(
+        &self,
+        set: Option<&ReplicaSet>,
+        is_complete: bool,
+        outlook: &Outlook,
+    ) -> Vec<NodeId> {
+        let Some(set) = set else {
+            // All nodes have restarted, so any of the absent ones may be the replicas.
+            let names = outlook.absent.iter().filter(|_| outlook.may_miss_all_holders());
+            let names = names.filter_map(|name| name.parse().ok()).take(MISSING_MAX);
+            return names.map(|name| NodeId { name, incarnation: Incarnation(0) }).collect();
+        };
+        let newly = self.missing(set, outlook).filter(|_| !is_complete);
+        newly.chain(&set.missing).take(MISSING_MAX).cloned().collect()
+    }
+
     fn missing<'a>(
         &'a self,
         set: &'a ReplicaSet,
@@ -144,11 +161,9 @@ impl Ownership {
                 continue;
             }
             abandoned.remove(&slot);
-            if let Some(set) = set.filter(|_| !goes_on) {
-                let newly = values.missing(set, outlook).filter(|_| !is_complete);
-                let mut missing = newly.chain(&set.missing).take(MISSING_MAX).cloned().collect();
-                abandoned
-                    .extend(are_still_missing(&mut missing, outlook).then_some((slot, missing)));
+            let mut missing = values.left_behind(set, is_complete, outlook);
+            if !goes_on && are_still_missing(&mut missing, outlook) {
+                abandoned.insert(slot, missing);
             }
             owned.notes.values.source = match set {
                 Some(set) => {
@@ -174,7 +189,8 @@ impl Ownership {
     /// The slots whose latest values are with missing nodes.
     pub fn missing_values(&self) -> MissingValues {
         let SlotHost { outlook, registry, abandoned, .. } = &self.node;
-        let abandoned = abandoned.iter().filter(|(slot, _)| self.slots.owns(**slot));
+        let is_reported = |slot: &Slot| registry.is_active() && self.slots.owns(*slot);
+        let abandoned = abandoned.iter().filter(|(slot, _)| is_reported(slot));
         let replicas = abandoned.clone().flat_map(|(_, replicas)| replicas);
         let mut nodes: BTreeSet<&str> = replicas.map(|it| it.name.as_str()).collect();
         let (mut waiting, mut lacks_sets) = (0, false);
