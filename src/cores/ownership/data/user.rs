@@ -327,13 +327,13 @@ impl UserRecord {
             .collect()
     }
 
-    /// Adds what a copy has and this record lacks.
-    pub fn merge(&mut self, copy: UserCopy, now: Millis) {
+    /// Adds what a copy has and this record lacks. An old tombstone is taken only if it `is_needed`.
+    pub fn merge(&mut self, copy: UserCopy, is_needed: impl Fn(&Stamped) -> bool, now: Millis) {
         for FieldCopy { stamped, committed, age_ms } in copy.fields {
             let field = stamped.change.field();
             let expired = stamped.change.is_tombstone() && age_ms >= 2 * copy.ttl_ms;
             // No node can come back any more with what this tombstone deleted, so it isn't needed.
-            if expired && self.kept(&field).is_none() {
+            if expired && self.kept(&field).is_none() && !is_needed(&stamped) {
                 continue;
             }
             self.apply(stamped.clone(), copy.ttl_ms, now - age_ms);

@@ -38,9 +38,17 @@ fn a_deleted_attribute_stays_deleted_however_long_a_holder_was_away() {
 
 #[test]
 fn an_attribute_that_is_deleted_while_all_holders_are_away_stays_deleted() {
-    let (mut mesh, [owner, follower, .., gateway]) = with_attributes();
+    let (mut mesh, [owner, follower, rest @ ..]) = with_attributes();
+    let gateway = rest[2];
     go_on_without(&mut mesh, &[owner, follower], 6_000);
     delete_role_and_wait(&mut mesh, gateway);
+    // Another node stands in for the follower, and takes the old tombstone with its copy.
+    let holds =
+        |node: &&Incarnation| mesh.cores[node].ownership().holding(alice().slot(SLOTS)).is_some();
+    let follows = |node: &&Incarnation| !mesh.cores[node].ownership().owns(alice().slot(SLOTS));
+    let second = *rest.iter().filter(holds).find(follows).expect("a follower");
+    go_on_without(&mut mesh, &[owner, follower, second], 2_000);
+    go_on_without(&mut mesh, &[owner, follower], 8_000);
     heal(&mut mesh);
     assert_eq!(mesh.get(gateway), [("theme".into(), "dark".into())]);
 }

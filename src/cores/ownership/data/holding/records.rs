@@ -1,6 +1,6 @@
 //! The records of a slot's users, by inbox. The slot's owner decides how they are changed and when they are
 //! forgotten. `user` says what a record is.
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::{Holding, ranges};
 use crate::mutant::{Rule, without};
@@ -75,25 +75,28 @@ impl Holding {
         for mut copy in users {
             let mut record = self.users.get_or_insert_with(&copy.user, || UserRecord::new(now));
             copy.fields.retain(|field| {
-                record.last(&field.stamped.change.field()).is_some()
+                let ours = record.last(&field.stamped.change.field()).map(|last| last.stamp);
+                ours >= Some(field.stamped.stamp)
                     || !(ranges::contain(self.ranges.all(), &field.stamped) && shows_deletions)
             });
-            record.merge(copy, now);
+            // With its range but without the tombstone, this node would make others forget it, too.
+            record.merge(copy, |last| ranges::contain(&theirs, last), now);
         }
         self.users.retain(|record| !record.is_empty());
         theirs.into_iter().for_each(|range| self.ranges.add(range, now));
     }
 
-    /// Drops the fields that another holder lacks, although its ranges have their changes.
+    /// Drops the fields that another holder lacks, or has an older change of, although its ranges have their changes.
     fn drop_deleted(&mut self, users: &[UserCopy], theirs: &[ChangeRange]) {
         let fields = users.iter().flat_map(|copy| {
-            copy.fields.iter().map(|field| (&copy.user, field.stamped.change.field()))
+            copy.fields.iter().map(|it| ((&copy.user, it.stamped.change.field()), it.stamped.stamp))
         });
-        let fields: BTreeSet<_> = fields.collect();
+        let fields: BTreeMap<_, _> = fields.collect();
         for user in self.users.iter().map(|(user, _)| user.clone()).collect::<Vec<_>>() {
             let Some(mut record) = self.users.get_mut(&user) else { continue };
             record.retain(|last| {
-                !ranges::contain(theirs, last) || fields.contains(&(&user, last.change.field()))
+                !ranges::contain(theirs, last)
+                    || fields.get(&(&user, last.change.field())) >= Some(&last.stamp)
             });
         }
     }
@@ -147,10 +150,13 @@ impl Holding {
         }
         let before = self.users.len();
         self.users.retain(|record| !record.is_stale(now));
-        // Ranges without their records would say that these were deleted.
-        if self.users.len() != before || now.since(self.ranges.touched) >= RECORD_TTL_MIN_MS {
-            self.drop_ranges();
+        let has_dropped = self.users.len() != before;
+        if has_dropped {
             self.changed();
+        }
+        // Ranges without their records would say that these were deleted.
+        if has_dropped || now.since(self.ranges.touched) >= RECORD_TTL_MIN_MS {
+            self.drop_ranges();
         }
     }
 }

@@ -36,7 +36,7 @@ fn record(changes: &[UserChange]) -> UserRecord {
 
 fn merged(mut one: UserRecord, other: &UserRecord) -> UserRecord {
     for copy in other.copies(&channel("#u"), NOW) {
-        one.merge(copy, NOW);
+        one.merge(copy, |_| false, NOW);
     }
     one
 }
@@ -116,7 +116,10 @@ fn an_expired_tombstone_is_not_brought_back() {
     let stray = record(&[delete("k")]);
     let late = NOW + 2 * TTL_MS;
     let mut owner = UserRecord::new(late);
-    stray.copies(&channel("#u"), late).into_iter().for_each(|copy| owner.merge(copy, late));
+    stray
+        .copies(&channel("#u"), late)
+        .into_iter()
+        .for_each(|copy| owner.merge(copy, |_| false, late));
     assert!(owner.is_empty());
 }
 
