@@ -87,7 +87,10 @@ impl Ownership {
         self.node.outlook = outlook;
         let SlotHost { outlook, abandoned, .. } = &mut self.node;
         abandoned.retain(|_, missing| are_still_missing(missing, outlook));
-        self.renew_registrations(before.has_older_nodes);
+        if self.node.outlook.has_older_nodes != before.has_older_nodes {
+            self.end_served_pulls(out);
+        }
+        self.renew_registrations(&before);
         self.slots.count_again();
         self.renew_claims(now, out);
         let (slots, outlook) = (&self.slots, &self.node.outlook);

@@ -192,6 +192,11 @@ impl Ownership {
         self.pulls.served.renew_link(node, out);
     }
 
+    /// Ends the pulls of all nodes. A copy whose parts had different versions could pass for a whole one.
+    pub(crate) fn end_served_pulls(&mut self, out: &mut Out) {
+        self.node.outlook.live.iter().for_each(|node| self.pulls.served.renew_link(*node, out));
+    }
+
     /// Takes a part of a pull.
     pub(crate) fn handle_pulled(
         &mut self,

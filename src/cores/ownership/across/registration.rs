@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::ownership::cluster::outlook::Outlook;
 use crate::ownership::cluster::ranges::{ranges, ranges_by_term};
 use crate::ownership::owner::Ownership;
 use crate::ownership::slot::host::SlotHost;
@@ -76,9 +77,12 @@ impl Ownership {
     }
 
     /// Adapts to a new outlook.
-    pub(crate) fn renew_registrations(&mut self, had_older_nodes: bool) {
+    pub(crate) fn renew_registrations(&mut self, before: &Outlook) {
+        let had_older_nodes = before.has_older_nodes;
         let SlotHost { outlook, registry, agenda, .. } = &mut self.node;
-        self.registrations.nodes.retain(|node, _| outlook.lives(*node));
+        // The answers of a node that still joined don't count: it is asked again.
+        let has_joined = |node| outlook.view.contains(node) && !before.view.contains(node);
+        self.registrations.nodes.retain(|node, _| outlook.lives(*node) && !has_joined(*node));
         if outlook.has_older_nodes && !had_older_nodes {
             registry.clear();
             self.registrations.has_begun = false;

@@ -12,7 +12,7 @@ use crate::protocol::peer::ReplicaSet;
 #[derive(Clone, Debug)]
 pub(crate) struct LearnedSet {
     pub(crate) set: Arc<ReplicaSet>,
-    /// Whether it came from the owner that chose it.
+    /// Whether this set or an earlier one came from the owner that chose it.
     pub(crate) is_first_hand: bool,
 }
 
@@ -66,7 +66,11 @@ impl Registry {
             Some(known) if !set.is_after(&known.set) => {
                 known.is_first_hand |= is_first_hand && known.set == *set;
             }
-            known => *known = Some(LearnedSet { set: set.clone(), is_first_hand }),
+            known => {
+                let is_first_hand =
+                    is_first_hand || known.as_ref().is_some_and(|it| it.is_first_hand);
+                *known = Some(LearnedSet { set: set.clone(), is_first_hand });
+            }
         }
     }
 
