@@ -44,6 +44,8 @@ struct LastChange {
     end: Option<Millis>,
     /// See [`ValueCopy::in_transaction`].
     in_transaction: bool,
+    /// Whether this node has made the tombstone by its own clock.
+    has_expired: bool,
 }
 
 impl LastChange {
@@ -198,7 +200,18 @@ impl ValueTable {
     /// A key as it is now, if its last change is known to be committed.
     pub fn committed_state(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
         let (state, last) = self.look_up(key, now);
-        last.is_none_or(|last| last.stamp <= self.committed).then_some(state)
+        let is_committed = last.is_none_or(|last| last.stamp <= self.committed);
+        let has_expired = last.is_some() && state.value.is_none() && self.has_expired(key, now);
+        (is_committed && !has_expired).then_some(state)
+    }
+
+    /// Whether a value has expired here, and no change says so. Another replica may have got it later, and still have it.
+    pub fn has_expired(&self, key: &ValueKey, now: Millis) -> bool {
+        let has_expired = match self.live.get(key) {
+            Some(last) => last.value(key, now).is_none(),
+            None => self.gone.get(key).is_some_and(|last| last.has_expired),
+        };
+        has_expired && !without(Rule::ExpiryIsLogged)
     }
 
     fn look_up(&self, key: &ValueKey, now: Millis) -> (ValueState, Option<&LastChange>) {
@@ -280,7 +293,13 @@ impl ValueTable {
             Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
             None => (Bytes::new(), Some(now - *gone_ms)),
         };
-        let last = LastChange { stamp: *stamp, bytes, end, in_transaction: *in_transaction };
+        let last = LastChange {
+            stamp: *stamp,
+            bytes,
+            end,
+            in_transaction: *in_transaction,
+            has_expired: false,
+        };
         self.insert(key.clone(), last, value.is_some());
     }
 

@@ -148,3 +148,27 @@ fn a_cluster_with_older_nodes_keeps_a_lock_and_sends_nothing_that_they_cannot_re
         |node| &mesh.cores[&node].ownership().holding(key().slot(SLOTS)).expect("a lock").values;
     assert!(table(heir).has_history() && table(heir) == table(third));
 }
+
+#[test]
+fn a_key_that_was_seen_expired_does_not_come_back_with_the_next_owner() {
+    for reads in [true, false] {
+        let mut mesh = Mesh::new();
+        let [owner, follower, _] = mesh.roles();
+        begin_history(&mut mesh, owner);
+        // The follower gets the value late, and counts its TTL from then on.
+        mesh.lost = |frame| is_replication(frame) || matches!(frame, PeerFrame::Follow { .. });
+        let set = ValueStep::new(key(), ValueEdit::Set("a".into(), Lifespan::Ms(5_000)));
+        mesh.begin(owner, alice(), operation(set));
+        mesh.run(3_000);
+        mesh.lost = |frame| matches!(frame, PeerFrame::Follow { .. });
+        mesh.run(2_100);
+        mesh.lost = |_| false;
+        match reads {
+            true => assert_eq!(holder(mesh.ask(owner, read())), None),
+            false => assert_eq!(is_granted(mesh.ask(owner, unlock())), Ok(false)),
+        }
+        mesh.kill(owner);
+        mesh.run(1_000);
+        assert_eq!(holder(mesh.ask(follower, read())), None);
+    }
+}

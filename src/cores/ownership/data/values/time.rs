@@ -30,7 +30,9 @@ impl ValueTable {
             return;
         }
         let ended = self.live.iter().filter(|(key, last)| due(key, last, true) <= now);
-        let ended = ended.map(|(key, it)| (key.clone(), LastChange { bytes: Bytes::new(), ..*it }));
+        let ended = ended.map(|(key, it)| {
+            (key.clone(), LastChange { bytes: Bytes::new(), has_expired: true, ..*it })
+        });
         for (key, tombstone) in ended.collect::<Vec<_>>() {
             self.remove(&key);
             self.insert(key, tombstone, false);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::OwnedValues;
+use super::running::ValueRun;
 use crate::mutant::{Rule, without};
 use crate::ownership::data::holding::Holding;
 use crate::ownership::data::rare::HasNothing as _;
@@ -92,6 +93,20 @@ impl OwnedValues<'_, '_> {
         has_lease
     }
 
+    /// Logs the deletion of a key that has expired, before anybody is told so.
+    fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) {
+        let (epoch, index) = self.0.notes.peek_index(self.0.epoch);
+        let mut run = ValueRun::new(self.table(), false, Stamp { epoch, index }, cx.now);
+        run.confirm_expiry(key);
+        let values = run.into_written();
+        if !values.is_empty()
+            && !self.0.notes.may_lack_values(cx.now)
+            && self.0.notes.may_log(cx.node)
+        {
+            self.log(ValuesCopy { values, ..ValuesCopy::new(epoch) }, 0, cx);
+        }
+    }
+
     /// Answers the question with this `number` of a gateway, now or later.
     pub(in crate::ownership::slot) fn answer(
         &mut self,
@@ -100,6 +115,9 @@ impl OwnedValues<'_, '_> {
         query: &ValueQuery,
         cx: &mut SlotContext<'_>,
     ) {
+        if let ValueQuery::Read(key) = query {
+            self.log_expiry(key, cx);
+        }
         let table = self.table();
         let (answer, is_committed) = match query {
             ValueQuery::Reserve(queue) => return self.reserve(queue, to, number, cx),

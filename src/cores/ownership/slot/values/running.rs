@@ -66,8 +66,17 @@ impl<'a> ValueRun<'a> {
         if step.writes() && outcome.is_done() || deletes_unseen && step.when == Condition::Always {
             self.continues_transaction |= in_transaction && value.is_some();
             self.written.insert(step.key.clone(), value);
+        } else if value.is_none() {
+            self.confirm_expiry(&step.key);
         }
         outcome
+    }
+
+    /// Deletes a key that has expired, so that no later owner shows it again.
+    pub(super) fn confirm_expiry(&mut self, key: &ValueKey) {
+        if self.table.has_expired(key, self.now) {
+            self.written.insert(key.clone(), None);
+        }
     }
 
     fn lend(&mut self, queue: &QueueName) -> Option<LentJob> {
