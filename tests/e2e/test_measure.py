@@ -38,6 +38,7 @@ RUNS = {
         )
     ],
     "failover --kills 1 --publications 300 --rate 300 --nodes 3": [],
+    "values --rounds 1 --rest 0 --clients 2 --keys 50": [("ms of failover", r"[\d.]+")],
     "memory --users 50 --streams 50 --publications 1 --seconds 1": [
         (f"50 {kept}, {kind}", r"[\d.]+ \+ [\d.]+ \+ [\d.]+ MB .* -?\d+ bytes each")
         for kept in ("users", "streams")
