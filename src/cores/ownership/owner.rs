@@ -128,7 +128,7 @@ impl Ownership {
         self.rounds.tick(&mut self.slots, &self.pulls.served, cx);
         self.pull_wanted(now, out);
         self.check_leases(now, out);
-        self.node.agenda.unreviewed.append(&mut self.node.agenda.unready);
+        self.review_again(now);
         self.send_batches(now, out);
         self.learning.check_founding(&self.node, now, out);
         self.announce_misplaced(now, out);

@@ -17,6 +17,8 @@ use crate::protocol::time::Millis;
 
 /// Pause before an unanswered `Register` is sent again.
 const REGISTER_AGAIN_MS: u64 = 250;
+/// Pause between two reviews of all slots that wait for replicas. After a failover they are thousands.
+const REVIEW_AGAIN_MS: u64 = 500;
 
 /// How far another node has registered this node's batches.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,6 +34,8 @@ pub(crate) struct Registrations {
     nodes: BTreeMap<Incarnation, Progress>,
     /// Whether all owned slots were reviewed since the registry became active.
     has_begun: bool,
+    /// Since when slots wait for their next review.
+    reviewed: Millis,
 }
 
 impl Registrations {
@@ -73,6 +77,16 @@ impl Ownership {
                 self.send_batches(now, out);
                 self.count_registrations();
             }
+        }
+    }
+
+    /// Has the slots reviewed whose wait may have ended by time. Call this at each tick.
+    pub(crate) fn review_again(&mut self, now: Millis) {
+        let (agenda, reviewed) = (&mut self.node.agenda, &mut self.registrations.reviewed);
+        agenda.unreviewed.append(&mut agenda.awaited);
+        if agenda.unready.is_empty() || now.since(*reviewed) >= REVIEW_AGAIN_MS {
+            *reviewed = now;
+            agenda.unreviewed.append(&mut agenda.unready);
         }
     }
 

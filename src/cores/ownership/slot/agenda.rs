@@ -25,8 +25,10 @@ pub(crate) struct Agenda {
     pub(crate) urgent: BTreeSet<Slot>,
     /// Slots whose replica sets must be reviewed after this event.
     pub(crate) unreviewed: BTreeSet<Slot>,
-    /// Slots whose values wait for replicas. They are reviewed at each tick.
+    /// Slots whose values wait for replicas. They are reviewed when a follower answers, and from time to time.
     pub(crate) unready: BTreeSet<Slot>,
+    /// Those for which requests wait. They are reviewed at each tick.
+    pub(crate) awaited: BTreeSet<Slot>,
     /// Slots of which other nodes must confirm that this node still owns them.
     pub(crate) unconfirmed: BTreeSet<Slot>,
     /// Slots for which others were asked to do so, and may have to be asked again.

@@ -30,6 +30,7 @@ impl OwnedSlot<'_> {
             if let Some(first) = log.first_of_values(replicated).filter(|it| *it <= committable) {
                 committable = first - 1;
                 cx.node.agenda.unready.insert(self.id);
+                cx.node.agenda.awaited.insert(self.id);
             }
         }
         let Some(log) = self.notes.log.as_deref_mut() else { return };

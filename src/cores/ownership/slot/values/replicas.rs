@@ -207,9 +207,12 @@ impl OwnedValues<'_, '_> {
     /// If requests wait for followers, has these pull their copies of this slot first.
     fn hurry_copies(&mut self, cx: &mut SlotContext<'_>) {
         let (slot, required) = (self.0.id, cx.node.outlook.required());
-        let is_awaited = cx.node.parked.waits(slot);
-        let log = self.0.log_mut().filter(|log| is_awaited || log.first_of_values(0).is_some());
-        if log.is_some_and(|log| log.hurry_followers(required, cx.now)) {
+        let has_changes = self.0.log_mut().is_some_and(|log| log.first_of_values(0).is_some());
+        if !has_changes && !cx.node.parked.waits(slot) {
+            return;
+        }
+        cx.node.agenda.awaited.insert(slot);
+        if self.0.log_mut().is_some_and(|log| log.hurry_followers(required, cx.now)) {
             cx.node.agenda.unfollowed.insert(slot);
             cx.node.agenda.urgent.insert(slot);
         }
