@@ -47,7 +47,8 @@ impl Ownership {
             copies.astray += u32::from(slot.is_astray(&self.node) && slot.holds());
             let Some(log) = slot.log() else { continue };
             let whole = log.committed_copies();
-            copies.under_replicated += u32::from(whole < wanted);
+            let lacks_replicas = slot.owner().is_some_and(|it| it.awaits_replicas(&self.node));
+            copies.under_replicated += u32::from(whole < wanted || lacks_replicas);
             copies.unrepaired += u32::from(whole < reachable);
             copies.uncommitted += log.uncommitted() as u64;
         }

@@ -1,6 +1,6 @@
 //! Registers the replica sets of owned slots with all live nodes. A set counts once a majority has answered. Each answer
 //! is also a promise, so an owner that was replaced can't register anything.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::ownership::cluster::outlook::Outlook;
@@ -19,6 +19,8 @@ use crate::protocol::time::Millis;
 const REGISTER_AGAIN_MS: u64 = 250;
 /// Pause between two reviews of all slots that wait for replicas. After a failover they are thousands.
 const REVIEW_AGAIN_MS: u64 = 500;
+/// Slots without waiting requests that are reviewed between two ticks. All at once would hold up the node.
+const REVIEWS_PER_TICK: usize = 512;
 
 /// How far another node has registered this node's batches.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +38,10 @@ pub(crate) struct Registrations {
     has_begun: bool,
     /// Since when slots wait for their next review.
     reviewed: Millis,
+    /// How many slots without waiting requests were reviewed since the last tick.
+    reviews: usize,
+    /// Slots whose review is put off to a later tick.
+    backlog: BTreeSet<Slot>,
 }
 
 impl Registrations {
@@ -70,6 +76,13 @@ impl Ownership {
         }
         while !self.node.agenda.unreviewed.is_empty() {
             for slot in std::mem::take(&mut self.node.agenda.unreviewed) {
+                let is_awaited =
+                    self.node.agenda.awaited.remove(&slot) || self.node.parked.waits(slot);
+                if !is_awaited && self.registrations.reviews >= REVIEWS_PER_TICK {
+                    self.registrations.backlog.insert(slot);
+                    continue;
+                }
+                self.registrations.reviews += usize::from(!is_awaited);
                 let cx = &mut self.node.context(now, out);
                 self.slots.owned(slot).iter_mut().for_each(|owned| OwnedValues(owned).review(cx));
             }
@@ -80,14 +93,20 @@ impl Ownership {
         }
     }
 
-    /// Has the slots reviewed whose wait may have ended by time. Call this at each tick.
+    /// Has the next slots of the backlog reviewed, and those whose wait may have ended by time. Call this at each tick.
     pub(crate) fn review_again(&mut self, now: Millis) {
-        let (agenda, reviewed) = (&mut self.node.agenda, &mut self.registrations.reviewed);
-        agenda.unreviewed.append(&mut agenda.awaited);
-        if agenda.unready.is_empty() || now.since(*reviewed) >= REVIEW_AGAIN_MS {
+        let (agenda, Registrations { reviewed, reviews, backlog, .. }) =
+            (&mut self.node.agenda, &mut self.registrations);
+        if agenda.unready.is_empty()
+            || now.since(*reviewed) >= REVIEW_AGAIN_MS && backlog.is_empty()
+        {
             *reviewed = now;
-            agenda.unreviewed.append(&mut agenda.unready);
+            backlog.extend(&agenda.unready);
+            agenda.unready.retain(|slot| self.slots.owns(*slot));
         }
+        *reviews = 0;
+        agenda.unreviewed.extend(&agenda.awaited);
+        agenda.unreviewed.extend(std::iter::from_fn(|| backlog.pop_first()).take(REVIEWS_PER_TICK));
     }
 
     /// Adapts to a new outlook.

@@ -63,6 +63,12 @@ impl Owned {
         }
     }
 
+    /// Whether this owner has the values, but no registered replica set that could commit them.
+    pub(crate) fn awaits_replicas(&self, node: &SlotHost) -> bool {
+        let has_sets = node.registry.is_active() && !node.outlook.has_older_nodes;
+        has_sets && self.values.source != ValueSource::Missing && !self.has_replicas(node)
+    }
+
     /// The index up to which all replicas hold the log. `None` unless a majority has registered the set, and each
     /// replica has the values that this owner took over.
     pub(crate) fn replicated(&self, node: &SlotHost) -> Option<u64> {
