@@ -178,6 +178,8 @@ rules! {
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a node that has restarted doesn't count for a majority.
     RestartedDontVote = "restarted-dont-vote",
+    /// A later copy of a refused operation on values doesn't run.
+    RefusedStaysRefused = "refused-stays-refused",
     /// An owner shows a key as expired only once its replicas have deleted it.
     ExpiryIsLogged = "expiry-is-logged",
     /// A node counts for the majority of an owner only after it has joined.

@@ -121,6 +121,7 @@ impl Ownership {
     pub fn tick(&mut self, now: Millis, out: &mut Out) {
         self.note_time(now);
         self.node.parked.expire(now);
+        self.node.refusals.expire(now);
         self.pulls.expire(&self.slots, now, out);
         self.check_silent_claims(now, out);
         self.claim_due_slots(now, out);

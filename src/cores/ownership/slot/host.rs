@@ -13,6 +13,7 @@ use crate::ownership::slot::journal::Journal;
 use crate::ownership::slot::out::Out;
 use crate::ownership::slot::owed::Owed;
 use crate::ownership::slot::parked::{OwnerRequest, Parked};
+use crate::ownership::slot::refusals::Refusals;
 use crate::ownership::slot::registry::Registry;
 use crate::protocol::backend::Wanted;
 use crate::protocol::channel::Channel;
@@ -48,6 +49,7 @@ pub(crate) struct SlotHost {
     pub(crate) parked: Parked,
     pub(crate) counts: Counts,
     pub(crate) owed: Owed,
+    pub(crate) refusals: Refusals,
     pub(crate) registry: Registry,
     /// Slots that have gone on without their latest values, with the replicas that are still missing.
     pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
@@ -71,6 +73,7 @@ impl SlotHost {
             parked: Parked::default(),
             counts: Counts::default(),
             owed: Owed::new(me),
+            refusals: Refusals::default(),
             registry: Registry::default(),
             abandoned: BTreeMap::new(),
             agenda: Agenda::default(),

@@ -20,6 +20,7 @@ pub mod out;
 mod owed;
 pub(crate) mod owned;
 pub mod parked;
+mod refusals;
 pub(crate) mod registry;
 pub mod replication;
 mod requests;

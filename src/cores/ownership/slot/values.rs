@@ -84,18 +84,34 @@ impl OwnedValues<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
         let first = self.table().replies().of(id).filter(|_| !without(Rule::FirstReply)).cloned();
-        if self.0.notes.may_lack_values(cx.now) {
-            let code = if first.is_some() { ErrorCode::Internal } else { Self::refusal(cx.node) };
-            return Some(Outcome::Failed(code));
-        }
         if let Some(first) = first {
+            if self.0.notes.may_lack_values(cx.now) {
+                return Some(Outcome::Failed(ErrorCode::Internal));
+            }
             cx.node.counts.repeated += 1;
             let waits = self.0.log_mut().is_some_and(|log| log.waiting_with(id).is_some());
             return (!waits).then_some(Outcome::Values(first));
         }
-        if let Some(code) = self.refuses(request, cx) {
-            return Some(Outcome::Failed(code));
-        }
+        let code = match cx.node.refusals.of(self.0.id, id) {
+            Some(code) => code,
+            None => {
+                let code = self.run(id, lowest, request, cx).err()?;
+                cx.node.refusals.note(self.0.id, id, code);
+                code
+            }
+        };
+        Some(Outcome::Failed(code))
+    }
+
+    /// Runs a new request and logs its result, or refuses it.
+    fn run(
+        &mut self,
+        id: OperationId,
+        lowest: u64,
+        request: &ValueRequest,
+        cx: &mut SlotContext<'_>,
+    ) -> Result<(), ErrorCode> {
+        self.refuses(request, cx).map_or(Ok(()), Err)?;
         let (epoch, index) = self.0.notes.peek_index(self.0.epoch);
         let is_partial = cx.node.registry.misses_replicas(self.0.id);
         let mut run = ValueRun::new(self.table(), is_partial, Stamp { epoch, index }, cx.now);
@@ -103,20 +119,22 @@ impl OwnedValues<'_, '_> {
         let values = run.into_written();
         let written: usize = values.iter().map(ValueCopy::bytes).sum();
         if written.max(reply.bytes()) > TRANSACTION_BYTES_MAX {
-            return Some(Outcome::Failed(ErrorCode::LimitExceeded));
+            return Err(ErrorCode::LimitExceeded);
         }
         let freed: SmallVec<[_; 1]> = values.iter().filter_map(workers::freed_queue).collect();
         let replies = smallvec![ReplyCopy { operation: id, reply: Some(reply), ttl_ms: REPLY_MS }];
         self.log(ValuesCopy { epoch, values, replies }, lowest, cx);
         self.0.tell_last(id);
         freed.iter().for_each(|queue| self.call_worker(queue, cx));
-        None
+        Ok(())
     }
 
     /// The error with which a new request is refused, if it is.
     fn refuses(&self, request: &ValueRequest, cx: &mut SlotContext<'_>) -> Option<ErrorCode> {
         let notes = &self.0.notes;
-        if request.adds() {
+        if notes.may_lack_values(cx.now) {
+            Some(Self::refusal(cx.node))
+        } else if request.adds() {
             notes.refuses_more(self.0.id, true, cx.node)
         } else {
             (!notes.takes_changes()).then_some(ErrorCode::TooManyRequests)

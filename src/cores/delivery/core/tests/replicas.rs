@@ -3,6 +3,7 @@
 use super::locks::{holder, is_granted, key, lock, read, unlock};
 use super::*;
 use crate::ownership::MissingValues;
+use crate::protocol::peer::Operation;
 
 /// Five nodes that hold a lock for "a", in the order in which they are to hold its slot.
 fn five() -> (Mesh, [Incarnation; 5]) {
@@ -109,6 +110,31 @@ fn an_operator_can_give_up_the_values_of_missing_replicas() {
     assert_eq!(missing(&mesh), MissingValues::default());
     heal(&mut mesh);
     assert_eq!(holder(mesh.ask(owner, read())), Some("b".into()));
+}
+
+#[test]
+fn a_late_copy_of_a_refused_operation_does_not_run() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five();
+    go_on_without(&mut mesh, &[owner, follower], 2_000);
+    let slot = key().slot(SLOTS);
+    let owns = |node: &Incarnation| mesh.cores[node].ownership().owns(slot);
+    let heir = rest.into_iter().find(owns).expect("an owner");
+    let gateway = rest.into_iter().find(|node| !owns(node)).expect("another node");
+    let epoch = mesh.cores[&heir].ownership().promised(slot);
+    let operation = |number| {
+        let Ask::Operation(body) = lock("b") else { unreachable!("a lock is an operation") };
+        let (channel, options, lowest) = (alice(), OPTIONS, number);
+        PeerFrame::Operation(Operation { slot, epoch, lowest, number, channel, options, body })
+    };
+    let send = |mesh: &mut Mesh, number| {
+        mesh.tell(heir, Event::Frames { from: gateway, frames: vec![operation(number)] });
+        mesh.run(200);
+    };
+    send(&mut mesh, 1);
+    send(&mut mesh, 2);
+    mesh.tell(heir, Event::GiveUpValues);
+    send(&mut mesh, 1);
+    assert_eq!(holder(mesh.ask(heir, read())), None);
 }
 
 #[test]

@@ -1,0 +1,41 @@
+//! The last operation on values that this node has refused, for each slot and gateway. A gateway sends an operation more
+//! than once, and tells its client after the first refusal that nothing has run. So no later copy may run, even if
+//! this node has lost the slot and won it again.
+use std::collections::BTreeMap;
+
+use crate::mutant::{Rule, without};
+use crate::ownership::data::values::REPLY_MS;
+use crate::protocol::codes::ErrorCode;
+use crate::protocol::ids::{Incarnation, Slot};
+use crate::protocol::message::OperationId;
+use crate::protocol::time::Millis;
+
+type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
+
+/// The refusals of this period and of the one before. A period lasts as long as a reply is kept.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals {
+    recent: LastRefused,
+    earlier: LastRefused,
+    since: Millis,
+}
+
+impl Refusals {
+    pub(crate) fn note(&mut self, slot: Slot, id: OperationId, code: ErrorCode) {
+        self.recent.insert((slot, id.gateway), (id.number, code));
+    }
+
+    /// The error for an operation that must not run any more. One before the last refused one may have run elsewhere.
+    pub(crate) fn of(&self, slot: Slot, id: OperationId) -> Option<ErrorCode> {
+        let key = (slot, id.gateway);
+        let (last, code) = *self.recent.get(&key).or_else(|| self.earlier.get(&key))?;
+        let code = if id.number == last { code } else { ErrorCode::Internal };
+        (id.number <= last && !without(Rule::RefusedStaysRefused)).then_some(code)
+    }
+
+    pub(crate) fn expire(&mut self, now: Millis) {
+        if now.since(self.since) >= REPLY_MS {
+            (self.earlier, self.since) = (std::mem::take(&mut self.recent), now);
+        }
+    }
+}
