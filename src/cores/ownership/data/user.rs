@@ -3,6 +3,8 @@
 //! This is only bookkeeping for the holding of a slot.
 mod time;
 
+use std::cmp::Ordering;
+
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::mutant::{Rule, without};
@@ -31,6 +33,8 @@ struct FieldState {
     /// Since when this node knows the last change.
     since: Millis,
     shown: Shown,
+    /// Whether the last change has won against an uncommitted one that its holder never had.
+    has_conflict: bool,
 }
 
 /// The last committed change of a field. Only this one is shown.
@@ -124,10 +128,15 @@ impl UserRecord {
                 if matches!(kept.shown, Shown::Last) {
                     kept.shown = Shown::Earlier(Box::new(before));
                 }
-                kept.since = now;
+                (kept.since, kept.has_conflict) = (now, false);
             }
             Err(at) => {
-                let kept = FieldState { last: stamped, since: now, shown: Shown::HasNothing };
+                let kept = FieldState {
+                    last: stamped,
+                    since: now,
+                    shown: Shown::HasNothing,
+                    has_conflict: false,
+                };
                 if self.fields.is_empty() {
                     // Most records have one or two fields, but a vector would begin with room for four.
                     self.fields.reserve_exact(1);
@@ -185,6 +194,11 @@ impl UserRecord {
     /// The last change of a field.
     pub fn last(&self, field: &Field) -> Option<&Stamped> {
         self.kept(field).map(|kept| &kept.last)
+    }
+
+    /// Whether a change may have lost against one that was acknowledged earlier, by an owner that didn't have it.
+    pub fn may_have_undone(&self, change: &UserChange) -> bool {
+        self.kept(&change.field()).is_some_and(|it| it.has_conflict && it.last.change != *change)
     }
 
     /// Why a change is refused, if it is: there are too many of something.
@@ -327,16 +341,31 @@ impl UserRecord {
             .collect()
     }
 
-    /// Adds what a copy has and this record lacks. An old tombstone is taken only if it `is_needed`.
-    pub fn merge(&mut self, copy: UserCopy, is_needed: impl Fn(&Stamped) -> bool, now: Millis) {
+    /// Adds what a copy has and this record lacks. The functions say which changes each of the two holders has had.
+    pub fn merge(
+        &mut self,
+        copy: UserCopy,
+        had_here: impl Fn(&Stamped) -> bool,
+        had_there: impl Fn(&Stamped) -> bool,
+        now: Millis,
+    ) {
         for FieldCopy { stamped, committed, age_ms } in copy.fields {
             let field = stamped.change.field();
             let expired = stamped.change.is_tombstone() && age_ms >= 2 * copy.ttl_ms;
-            // No node can come back any more with what this tombstone deleted, so it isn't needed.
-            if expired && self.kept(&field).is_none() && !is_needed(&stamped) {
+            // No node can come back any more with what this tombstone deleted, so it isn't needed. But with its range
+            // and without the tombstone, this node would make others forget it, too.
+            if expired && self.kept(&field).is_none() && !had_there(&stamped) {
                 continue;
             }
+            let conflicts = self.kept(&field).is_some_and(|kept| match kept.last.cmp(&stamped) {
+                Ordering::Less => kept.committed() < Some(&kept.last) && !had_there(&kept.last),
+                Ordering::Equal => false,
+                Ordering::Greater => !committed && !had_here(&stamped),
+            });
             self.apply(stamped.clone(), copy.ttl_ms, now - age_ms);
+            if let Ok(at) = self.find(&field) {
+                self.fields[at].has_conflict |= conflicts;
+            }
             if committed {
                 self.commit(&stamped);
             }

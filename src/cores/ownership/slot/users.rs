@@ -43,20 +43,6 @@ impl OwnedSlot<'_> {
         None
     }
 
-    /// Whether an earlier owner has made a change, and the field has another one now. That one may have been acknowledged
-    /// first, by an owner that didn't have this one. So the outcome is unknown.
-    pub(super) fn may_be_undone(
-        &self,
-        id: OperationId,
-        user: &Channel,
-        change: &UserChange,
-    ) -> bool {
-        let record = self.holding().and_then(|holding| holding.user(user));
-        let last = record.and_then(|record| record.last(&change.field()));
-        last.is_some_and(|last| last.change != *change)
-            && self.notes.log.as_deref().is_none_or(|log| !log.has_judged(id))
-    }
-
     /// Changes a record without an operation, because the owner itself has noticed something. False if that
     /// can't be done now.
     pub(super) fn log_user_change(

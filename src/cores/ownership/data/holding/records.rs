@@ -79,8 +79,8 @@ impl Holding {
                 ours >= Some(field.stamped.stamp)
                     || !(ranges::contain(self.ranges.all(), &field.stamped) && shows_deletions)
             });
-            // With its range but without the tombstone, this node would make others forget it, too.
-            record.merge(copy, |last| ranges::contain(&theirs, last), now);
+            let had_here = |last: &Stamped| ranges::contain(self.ranges.all(), last);
+            record.merge(copy, had_here, |last| ranges::contain(&theirs, last), now);
         }
         self.users.retain(|record| !record.is_empty());
         theirs.into_iter().for_each(|range| self.ranges.add(range, now));

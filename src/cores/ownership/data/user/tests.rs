@@ -36,7 +36,7 @@ fn record(changes: &[UserChange]) -> UserRecord {
 
 fn merged(mut one: UserRecord, other: &UserRecord) -> UserRecord {
     for copy in other.copies(&channel("#u"), NOW) {
-        one.merge(copy, |_| false, NOW);
+        one.merge(copy, |_| false, |_| false, NOW);
     }
     one
 }
@@ -119,7 +119,7 @@ fn an_expired_tombstone_is_not_brought_back() {
     stray
         .copies(&channel("#u"), late)
         .into_iter()
-        .for_each(|copy| owner.merge(copy, |_| false, late));
+        .for_each(|copy| owner.merge(copy, |_| false, |_| false, late));
     assert!(owner.is_empty());
 }
 

@@ -92,7 +92,13 @@ impl OwnedSlot<'_> {
             Body::Publish { message, key } => {
                 return self.publish((id, known), (channel, options), key, message, cx);
             }
-            Body::User(change) if known && self.may_be_undone(id, &channel, &change) => {
+            Body::User(change)
+                if known
+                    && self
+                        .holding()
+                        .and_then(|it| it.user(&channel))
+                        .is_some_and(|it| it.may_have_undone(&change)) =>
+            {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
             Body::User(change) => self.change_user((id, known), (channel, ttl_ms), change, cx),
