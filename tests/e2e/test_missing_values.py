@@ -64,7 +64,13 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_given_up(
 
 async def stop(c: Cluster, nodes: list[Node]) -> list[str]:
     """Stops the nodes, and returns the keys that wait for them once all other keys are served."""
-    await eventually(lambda: has_all(c[0]))
+
+    async def all_have_replicas() -> bool:
+        # DBSIZE reads every slot, and an owner answers only once it has registered the slot's replicas.
+        return await send(c[0], [("DBSIZE",)]) == [len(KEYS)]
+
+    await c.whole()
+    await eventually(all_have_replicas)
     keys = [await c.key(node) for node in nodes]
     for node in nodes:
         node.pause()
