@@ -8,8 +8,8 @@ use crate::protocol::peer::{Outcome, PeerFrame};
 
 impl Owned {
     /// Tells the gateways that wait for changes of the lost slot to ask its new `owner`. If the log has only a
-    /// publication's key, the publication is shown now: the new owner may know the key, and think
-    /// that it was shown already.
+    /// publication's key, the publication is shown now: the new owner may know the key, and think that it was shown
+    /// already.
     pub(crate) fn send_on(self, slot: Slot, owner: Incarnation, node: &mut SlotHost) {
         let Self { log: Some(log), audience, .. } = self else { return };
         node.counts.fenced += log.uncommitted() as u64;

@@ -43,7 +43,8 @@ pub struct KnownReplicaSet {
     pub set: Arc<ReplicaSet>,
     /// The slots.
     pub slots: Vec<SlotRange>,
-    /// Whether the node has this set or an earlier one from the owner that chose it. If not, it may have forgotten a later one.
+    /// Whether the node has this set or an earlier one from the owner that chose it. If not, it may have forgotten a
+    /// later one.
     pub is_first_hand: bool,
     /// Milliseconds until the last lease ends that the node gave that owner.
     pub leased_ms: u32,
