@@ -57,9 +57,10 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_given_up(
             values = dict(zip(KEYS, await send(asked, [("GET", key) for key in KEYS]), strict=True))
             for key, value in values.items():
                 assert value == key.encode() or (value is None and key in refused), (key, value)
-            return await send(asked, [("SET", refused[0], "new")]) == ["OK"] and COMMAND not in await run(asked, "status")
+            return COMMAND not in await run(asked, "status")
 
         await eventually(goes_on, what="the slots go on")
+        assert await send(asked, [("SET", refused[0], "new")]) == ["OK"]
 
 
 async def stop(c: Cluster, nodes: list[Node]) -> list[str]:
