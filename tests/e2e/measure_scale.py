@@ -16,7 +16,7 @@ import time
 
 from harness import cluster, eventually
 from harness.cluster import SLOTS
-from harness.failover import CAUGHT_UP_S, Plan, Report
+from harness.failover import Plan, Report
 from harness.figures import add_numbers, machine, parser, tell
 from harness.latency import latency, used
 from harness.listeners import read_all, running, subscribers
@@ -24,6 +24,8 @@ from harness.recorder import Recorder
 from harness.traffic import Traffic
 from harness.waiting import DEADLINE_S
 
+# Seconds within which subscribers must have all publications.
+CAUGHT_UP_S = 20.0
 HOME_S = 180.0
 POLL_S = 0.02
 # More nodes than this leave little CPU, so they are asked less often and get more time.
