@@ -41,7 +41,7 @@ pub(crate) enum Response {
     Changed(bool),
 }
 
-/// What the client knows of an operation.
+/// The outcome of an operation, as its client knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Completion {
     /// It ran, and the response came at this time.

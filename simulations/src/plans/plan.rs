@@ -43,7 +43,7 @@ pub(crate) struct Step {
     pub(crate) writers: Writers,
 }
 
-/// What happens to the nodes of a step.
+/// The fault that hits the nodes of a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Fault {
     /// They are cut off from the rest, and still hear each other.
@@ -63,7 +63,7 @@ pub(crate) enum Fault {
     Heal,
 }
 
-/// Whose clients write during a step. Those of all nodes read.
+/// The nodes whose clients write during a step. Clients of all nodes read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Writers {
     Nobody,

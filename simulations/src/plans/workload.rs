@@ -1,4 +1,4 @@
-//! What clients do in a plan. Each use of values has a history of its own, so that a write for one doesn't repair the
+//! The workload of a plan. Each use of values has a history of its own, so that a write for one doesn't repair the
 //! keys of another, and a failure says which use is harmed.
 use super::plan::Writers;
 use crate::checkers::linearizable::Operation;

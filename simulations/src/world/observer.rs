@@ -15,7 +15,7 @@ const OBSERVE_MS: u64 = 100;
 /// So long after a split, a part that is too small has stopped serving.
 const STOPPED_MS: u64 = 3_000;
 
-/// What was observed of one slot. Nodes are named by their numbers.
+/// The observations of one slot. Nodes are named by their numbers.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct SlotRecord {
     /// Nodes that have all acknowledged values, in memory or on disk.

@@ -34,7 +34,7 @@ const SUPERVISE_MS: u64 = 100;
 const TRIES: usize = 8;
 const TRY_MS: u64 = 5_000;
 
-/// What clients saw in a run, and which promises apply to it.
+/// The histories of a run's clients, and the promises that apply to them.
 pub(crate) struct Observation {
     pub(crate) histories: BTreeMap<usize, ValueHistory>,
     pub(crate) slot: SlotRecord,

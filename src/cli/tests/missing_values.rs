@@ -1,4 +1,4 @@
-//! What `status`, `doctor` and `give-up-values` say about slots whose latest values are with missing nodes.
+//! The output of `status`, `doctor` and `give-up-values` for slots whose latest values are with missing nodes.
 use super::*;
 
 #[test]

@@ -27,7 +27,7 @@ fn transaction(commands: impl IntoIterator<Item = String>) -> Vec<String> {
     ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
 }
 
-/// What the replies to an operation's commands say of it. Fails if Redis never gives such replies.
+/// The result of an operation, by the replies to its commands. Fails if Redis never gives such replies.
 pub(super) fn decode(
     operation: &Operation,
     replies: &[Resp],

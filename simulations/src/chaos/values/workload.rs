@@ -1,4 +1,4 @@
-//! What clients do with the keys of one history.
+//! The operations of clients on the keys of one history.
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use serde::Serialize;

@@ -36,7 +36,7 @@ pub struct MissingValues {
     pub nodes: Vec<String>,
 }
 
-/// What the answers to a claim say about the values of its slots.
+/// The evidence in a claim's answers about the values of its slots.
 #[derive(Debug, Default)]
 pub(super) struct ValueEvidence {
     /// The slots for which it is still open whether the claimant has their latest values.
