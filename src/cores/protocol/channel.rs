@@ -148,13 +148,16 @@ checked_text!(Channel, Channel::parse, ChannelError);
 
 /// The bytes of a name as people write it.
 fn length(name: &str) -> usize {
-    if name.len() <= CHANNEL_BYTES_MAX {
-        return name.len();
+    match name.strip_prefix(SEAT).and_then(|seat| seat.split_once(SEAT)) {
+        Some((user, channel)) if name.len() > CHANNEL_BYTES_MAX => {
+            unescaped_length(channel).max(user.len())
+        }
+        _ => unescaped_length(name),
     }
-    if let Some((user, channel)) = name.strip_prefix(SEAT).and_then(|seat| seat.split_once(SEAT)) {
-        return length(channel).max(user.len());
-    }
-    if !name.contains(['#', '@']) {
+}
+
+fn unescaped_length(name: &str) -> usize {
+    if name.len() <= CHANNEL_BYTES_MAX || !name.contains(['#', '@']) {
         return name.len();
     }
     let more =
@@ -251,6 +254,12 @@ mod tests {
         assert_eq!(status.key(), "team:alice#1");
         assert!(status.admits("bob"));
         assert_eq!(Channel::parse("@a,b").expect("a short name").status_user(), None);
+    }
+
+    #[test]
+    fn nested_presence_prefixes_count_towards_the_length_limit() {
+        let name = format!("{SEAT}{SEAT}").repeat(1 << 20) + "a";
+        assert!(matches!(Channel::parse(&name), Err(ChannelError::TooLong(_))));
     }
 
     #[test]
