@@ -38,6 +38,15 @@ impl Wanted {
         is_among(subject, self.namespaces.as_deref())
     }
 
+    /// Whether a stored event is of a kind that the backend wants.
+    pub fn has_event(&self, event: &WaitingEvent) -> bool {
+        match event.detail.as_deref() {
+            None => self.has(&event.subject),
+            Some(Detail::Connection(_)) => self.connections,
+            Some(Detail::Publication { .. }) => self.has_publications(&event.subject),
+        }
+    }
+
     /// Whether there is an event about a change of the record that belongs to this inbox or channel.
     pub fn has_change(&self, subject: &Channel, change: &UserChange) -> bool {
         if change.is_of_connection() { self.connections } else { self.has(subject) }

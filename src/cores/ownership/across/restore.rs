@@ -34,7 +34,7 @@ impl Disk<'_> {
             }
             // The disk has events of all kinds.
             if let Some(events) = copy.rare.as_mut().and_then(|rare| rare.events.as_mut()) {
-                events.waiting.retain(|event| self.node.wanted.has(&event.subject));
+                events.waiting.retain(|event| self.node.wanted.has_event(event));
             }
             holding.merge_from(copy, false, now);
             highest = highest.max(holding.epoch_of(&channels).unwrap_or(Epoch::NONE));

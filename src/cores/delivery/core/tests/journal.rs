@@ -4,6 +4,7 @@ use super::*;
 use crate::disk::{FORMAT, Head, Record, Segment, append};
 use crate::ownership::journal::NOTES_BYTES_MAX;
 use crate::ownership::replay::OnDisk;
+use crate::protocol::backend::Wanted;
 use crate::protocol::ids::Slot;
 
 /// The file of each node.
@@ -73,8 +74,14 @@ fn read(file: &[u8]) -> OnDisk {
 impl Mesh {
     /// Three new nodes, of which the first has what a disk kept.
     fn restored(kept: OnDisk) -> Self {
+        Self::restored_with(kept, &Wanted::default())
+    }
+
+    /// The same for nodes that send these webhook events.
+    fn restored_with(kept: OnDisk, wanted: &Wanted) -> Self {
         let (mut mesh, nodes) = (Self::new(), [4, 5, 6].map(Incarnation));
         mesh.cores = nodes.map(|node| (node, Core::new(node, SETTINGS, node.0 as u64))).into();
+        mesh.cores.values_mut().for_each(|core| core.want_events(wanted.clone()));
         let core = mesh.cores.get_mut(&nodes[0]).expect("it has just started");
         for (slot, kept) in kept.into_slots() {
             core.disk().restore(slot, kept, Millis(mesh.now));
@@ -106,6 +113,29 @@ fn a_client_that_has_seen_what_no_disk_kept_does_not_resume() {
         }
     };
     assert_eq!((resumes(1, kept), resumes(2, lost)), (true, false));
+}
+
+#[test]
+fn undelivered_webhook_events_of_publications_and_connections_survive_a_restart() {
+    let publications = Some(Arc::new([String::new()].into()));
+    let wanted = Wanted { publications, connections: true, ..Wanted::default() };
+    for channel in [news(), alice()] {
+        let mut mesh = Mesh::new();
+        mesh.cores.values_mut().for_each(|core| core.want_events(wanted.clone()));
+        let mut disks = Disks::of(&mut mesh);
+        let [gateway, ..] = mesh.roles();
+        if channel == news() {
+            mesh.ask_of(gateway, news(), publication("1"));
+        } else {
+            mesh.attach(gateway, 1);
+            mesh.run(500);
+        }
+        disks.sync(&mut mesh);
+        let (owner, sent) = mesh.batches.first().expect("an event");
+        let restarted = Mesh::restored_with(disks.read(*owner), &wanted);
+        let resent = restarted.batches.first().map(|(_, batch)| &batch.events[0].kind);
+        assert_eq!(resent, Some(&sent.events[0].kind), "{channel}");
+    }
 }
 
 #[test]
