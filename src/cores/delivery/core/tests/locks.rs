@@ -172,3 +172,23 @@ fn a_key_that_was_seen_expired_does_not_come_back_with_the_next_owner() {
         assert_eq!(holder(mesh.ask(follower, read())), None);
     }
 }
+
+#[test]
+fn a_read_of_an_expired_key_waits_while_the_log_is_full() {
+    let mut mesh = Mesh::new();
+    let [owner, _, third] = mesh.roles();
+    let set = ValueStep::new(key(), ValueEdit::Set("a".into(), Lifespan::Ms(1_000)));
+    assert_eq!(is_granted(mesh.ask(owner, operation(set))), Ok(true));
+    mesh.run(800);
+    mesh.lost = is_replication;
+    for _ in 0..crate::ownership::UNCOMMITTED_MAX {
+        mesh.begin(owner, alice(), publication("1"));
+    }
+    mesh.run(150);
+    let number = mesh.begin(third, alice(), read());
+    mesh.run(50);
+    assert_eq!(mesh.replies.get(&number), None, "no replica knows of the expiry");
+    mesh.lost = |_| false;
+    mesh.run(2_000);
+    assert_eq!(mesh.replies.remove(&number).map(holder), Some(None));
+}

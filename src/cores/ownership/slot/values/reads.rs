@@ -93,18 +93,20 @@ impl OwnedValues<'_, '_> {
         has_lease
     }
 
-    /// Logs the deletion of a key that has expired, before anybody is told so.
-    fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) {
+    /// Logs the deletion of a key that has expired, before anybody is told so. Returns false if the log is full.
+    fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) -> bool {
         let (epoch, index) = self.0.notes.peek_index(self.0.epoch);
         let mut run = ValueRun::new(self.table(), false, Stamp { epoch, index }, cx.now);
         run.confirm_expiry(key);
         let values = run.into_written();
-        if !values.is_empty()
-            && !self.0.notes.may_lack_values(cx.now)
-            && self.0.notes.may_log(cx.node)
-        {
+        if values.is_empty() || self.0.notes.may_lack_values(cx.now) {
+            return true;
+        }
+        let may_log = self.0.notes.may_log(cx.node);
+        if may_log {
             self.log(ValuesCopy { values, ..ValuesCopy::new(epoch) }, 0, cx);
         }
+        may_log
     }
 
     /// Answers the question with this `number` of a gateway, now or later.
@@ -115,8 +117,11 @@ impl OwnedValues<'_, '_> {
         query: &ValueQuery,
         cx: &mut SlotContext<'_>,
     ) {
-        if let ValueQuery::Read(key) = query {
-            self.log_expiry(key, cx);
+        if let ValueQuery::Read(key) = query
+            && !self.log_expiry(key, cx)
+        {
+            // The gateway retries.
+            return cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None });
         }
         let table = self.table();
         let (answer, is_committed) = match query {
