@@ -273,6 +273,7 @@ impl World {
         self.split(Parts::default())?;
         self.resume_all()?;
         self.cast_out();
+        self.restart_awaited_nodes();
         let truth: Vec<Seen> = self.truth();
         for by in self.nodes.keys().copied().collect::<Vec<_>>() {
             for seen in &truth {

@@ -5,7 +5,7 @@ use orbweb::ownership::quorum::{Names, Quorum, QuorumSight};
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::time::Millis;
 
-use super::World;
+use super::{Due, World};
 use crate::membership::{Seen, leaving, node_id, view};
 
 /// The quorum of one node.
@@ -26,6 +26,26 @@ impl Majority {
 }
 
 impl World {
+    /// Slots wait for ever for a replica whose node has left the cluster. Like an operator, this starts the nodes that
+    /// the status names, and the absent seeds.
+    pub(super) fn restart_awaited_nodes(&mut self) {
+        let reports = self.nodes.values().map(|node| node.core.ownership().missing_values());
+        let reports: Vec<_> = reports.filter(|report| report.waiting > 0).collect();
+        if !self.swarm.majority || reports.is_empty() {
+            return;
+        }
+        let is_named = |number: usize| {
+            let name = node_id(number, 0).name.to_string();
+            reports.iter().any(|report| report.nodes.contains(&name))
+        };
+        // Nodes that joined during the run have numbers above those of the seeds.
+        for number in 0..self.swarm.nodes + self.nodes.len() + self.dead.len() {
+            if number < self.swarm.nodes || is_named(number) {
+                self.plan(Due::Restart(number), 0);
+            }
+        }
+    }
+
     /// Whether `partition` lets a node serve that sees these nodes.
     pub(super) fn has_majority(&mut self, me: Incarnation, seen: &[Seen], stalled: bool) -> bool {
         if !self.swarm.majority {
