@@ -189,7 +189,9 @@ impl World {
         };
         let part = self.parts.of(node.number);
         let has_holder = self.sees_one(node, &record.holders);
-        let is_weak = self.serves_without_holder(node, record);
+        // The owner may begin to serve a moment before the gateway does.
+        let part_serves = self.part_of(node).any(|it| self.serves(it));
+        let is_weak = part_serves && self.may_lack_values(node, record);
         let record = self.observer.slots.entry(slot).or_default();
         if is_weak {
             record.weak_since.get_or_insert(self.now);
