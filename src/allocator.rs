@@ -5,13 +5,13 @@ use std::time::Duration;
 pub use rustfs_mimalloc::MiMalloc as Allocator;
 
 /// How often freed pages go back to the system. If each went at once, long messages would take twice the CPU.
-const GIVE_BACK_EVERY: Duration = Duration::from_millis(100);
+const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Gives freed pages back to the system, and never returns. The allocator has no timer, so what one crowd has left would
 /// add to what the next one takes. It needs a thread of its own: after a large crowd, it takes long.
-pub(crate) fn give_back_freed() {
+pub(crate) fn purge_loop() {
     loop {
-        std::thread::sleep(GIVE_BACK_EVERY);
+        std::thread::sleep(PURGE_INTERVAL);
         Allocator::arenas_purge();
     }
 }

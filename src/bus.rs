@@ -4,17 +4,17 @@
 //! A node sends a message once to each node that has a subscriber in the message's space, and that node matches the name.
 //! The messages of one sender keep their order, also across names.
 //!
-//! [`switchboard`] decides, without a clock or a socket. This file puts it behind a lock, for the doors and the links.
-//! `sharing` joins one namespace of channels to it, if the operator wants that.
-mod inbox;
-mod letters;
+//! [`router`] decides, without a clock or a socket. This file puts it behind a lock, for the doors and the links.
+//! `bridge` joins one namespace of channels to it, if the operator wants that.
+mod bridge;
 mod message;
 mod metrics;
-mod sharing;
+mod queue;
+pub mod router;
 mod subscriber;
-pub mod switchboard;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 use std::fmt;
 use std::pin::pin;
@@ -25,81 +25,81 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::memory::Memory;
+use crate::memory::MemoryBudget;
 use crate::tasks::lock;
 
-use inbox::BusInboxes;
-pub use inbox::{BusDelivery, CutOff};
+use bridge::BridgeQueue;
+pub use bridge::{ChannelOptionsLookup, SharedNamespace, SharedSpace};
 pub use message::{
     BusError, BusMessage, BusSpace, BusTopic, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, PatternMatcher,
     TopicKind,
 };
 pub use metrics::BusMetrics;
-use sharing::SharingDesk;
-pub use sharing::{ChannelRules, SharedNamespace, SharedSpace};
+use queue::SubscriberQueues;
+pub use queue::{BusDelivery, DisconnectReason};
+pub use router::BusMembers;
+use router::Router;
 pub use subscriber::BusSubscriber;
-pub use switchboard::BusMembers;
-use switchboard::Switchboard;
 
 /// The bus of one node; see the module. A clone is the same bus. All that waits is cancel-safe and bounded in time.
 #[derive(Clone)]
-pub struct Bus(Arc<SharedBus>);
+pub struct Bus(Arc<Inner>);
 
-struct SharedBus {
+struct Inner {
     state: Mutex<BusState>,
-    memory: Memory,
-    has_room: AtomicBool,
+    memory: MemoryBudget,
+    has_capacity: AtomicBool,
     /// Wakes publishers that wait for room.
-    roomy: Notify,
+    capacity_changed: Notify,
     /// The last round that all living nodes have answered.
-    settled: watch::Sender<u64>,
+    synced_round: watch::Sender<u64>,
     /// Wakes the task that sends letters.
-    due: Notify,
+    packets_due: Notify,
 }
 
 struct BusState {
-    board: Switchboard,
-    inboxes: BusInboxes,
+    router: Router,
+    queues: SubscriberQueues,
     /// `None` unless a namespace is shared.
-    desk: Option<SharingDesk>,
+    bridge: Option<BridgeQueue>,
 }
 
 impl BusState {
-    fn note_subscribers(&mut self, topic: BusTopic<'_>) {
-        self.desk.iter_mut().for_each(|desk| desk.note_subscribers(topic));
+    fn mark_subscribers_changed(&mut self, topic: BusTopic<'_>) {
+        self.bridge.iter_mut().for_each(|bridge| bridge.mark_subscribers_changed(topic));
     }
 }
 
 impl Bus {
     /// The bus of a node without a mesh.
-    pub fn alone(memory: Memory) -> Self {
-        Self::around(Switchboard::alone(memory.clone(), Instant::now()), memory)
+    pub fn standalone(memory: MemoryBudget) -> Self {
+        Self::with_router(Router::standalone(memory.clone(), Instant::now()), memory)
     }
 
     /// The bus of a node that may have others. It needs [`Self::set_members`], [`Self::hear`] and
-    /// [`Self::send_letters`].
-    pub fn in_mesh(memory: Memory) -> Self {
-        Self::around(Switchboard::new(memory.clone(), Instant::now()), memory)
+    /// [`Self::send_packets`].
+    pub fn clustered(memory: MemoryBudget) -> Self {
+        Self::with_router(Router::new(memory.clone(), Instant::now()), memory)
     }
 
-    fn around(board: Switchboard, memory: Memory) -> Self {
-        Self(Arc::new(SharedBus {
-            has_room: AtomicBool::new(board.has_room()),
+    fn with_router(router: Router, memory: MemoryBudget) -> Self {
+        Self(Arc::new(Inner {
+            has_capacity: AtomicBool::new(router.has_capacity()),
             state: Mutex::new(BusState {
-                board,
-                inboxes: BusInboxes::new(memory.clone()),
-                desk: None,
+                router,
+                queues: SubscriberQueues::new(memory.clone()),
+                bridge: None,
             }),
             memory,
-            roomy: Notify::new(),
-            settled: watch::Sender::new(0),
-            due: Notify::new(),
+            capacity_changed: Notify::new(),
+            synced_round: watch::Sender::new(0),
+            packets_due: Notify::new(),
         }))
     }
 
     /// Sets how the patterns of a space fit names. Without a matcher, none fits.
     pub fn set_matcher(&self, space: BusSpace, matcher: PatternMatcher) {
-        self.state().board.set_matcher(space, matcher);
+        self.state().router.set_matcher(space, matcher);
     }
 
     /// A subscriber without subscriptions. One serves a connection, in all spaces.
@@ -108,30 +108,30 @@ impl Bus {
     }
 
     /// Whether a publisher may go on. If not, other nodes are behind, or this node hasn't heard yet who listens.
-    pub fn has_room(&self) -> bool {
-        self.0.has_room.load(Ordering::Relaxed)
+    pub fn has_capacity(&self) -> bool {
+        self.0.has_capacity.load(Ordering::Relaxed)
     }
 
     /// Waits until a publisher may go on. A node that is stuck or dead holds it up for seconds at most.
-    pub async fn room(&self) {
-        self.change(|state| state.board.begin());
+    pub async fn wait_for_capacity(&self) {
+        self.update(|state| state.router.activate());
         loop {
-            let mut roomy = pin!(self.0.roomy.notified());
-            roomy.as_mut().enable();
-            if self.has_room() {
+            let mut capacity_changed = pin!(self.0.capacity_changed.notified());
+            capacity_changed.as_mut().enable();
+            if self.has_capacity() {
                 return;
             }
-            roomy.await;
+            capacity_changed.await;
         }
     }
 
     /// Sends a message to all subscribers of the cluster, and returns their number without asking other nodes. A
-    /// subscriber counts once for the name, and once for each of its patterns that fits. Wait for [`Self::room`] first.
+    /// subscriber counts once for the name, and once for each of its patterns that fits. Wait for [`Self::wait_for_capacity`] first.
     pub fn publish(&self, space: BusSpace, name: &[u8], payload: &[u8]) -> Result<u64, BusError> {
         let message = BusMessage::new(space, name, payload, &self.0.memory)?;
-        Ok(self.change(|state| {
-            state.desk.iter_mut().for_each(|desk| desk.note_message(&message));
-            state.board.publish(&message, Instant::now(), &mut state.inboxes)
+        Ok(self.update(|state| {
+            state.bridge.iter_mut().for_each(|bridge| bridge.push_message(&message));
+            state.router.publish(&message, Instant::now(), &mut state.queues)
         }))
     }
 
@@ -143,42 +143,42 @@ impl Bus {
         payload: &[u8],
     ) -> Result<bool, BusError> {
         let message = BusMessage::new(space, name, payload, &self.0.memory)?;
-        Ok(self.change(|state| state.board.publish_to_one(&message, &mut state.inboxes)))
+        Ok(self.update(|state| state.router.publish_to_one(&message, &mut state.queues)))
     }
 
     /// Makes a round trip to all living nodes. Then they know the subscriptions that began or ended here before the call,
     /// and this node knows theirs. A door waits for it before it answers a subscription, and before it counts.
-    pub async fn settle(&self) {
-        let (round, channels) = self.change(|state| {
-            let round = state.board.ask();
-            self.note_settled(&state.board);
-            (round, state.desk.as_ref().and_then(SharingDesk::caught_up))
+    pub async fn sync(&self) {
+        let (round, bridge_synced) = self.update(|state| {
+            let round = state.router.start_sync();
+            self.update_synced_round(&state.router);
+            (round, state.bridge.as_ref().and_then(BridgeQueue::wait_until_applied))
         });
-        if let Some(channels) = channels {
-            channels.await;
+        if let Some(bridge_synced) = bridge_synced {
+            bridge_synced.await;
         }
         // The bus holds the sender, so the wait ends only with the round.
-        _ = self.0.settled.subscribe().wait_for(|settled| *settled >= round).await;
+        _ = self.0.synced_round.subscribe().wait_for(|synced_round| *synced_round >= round).await;
     }
 
     /// How many subscribers a name has on all nodes that answer, without those of patterns.
-    pub fn subscribers(&self, space: BusSpace, name: &[u8]) -> u64 {
-        self.state().board.subscribers(BusTopic::name(space, name))
+    pub fn subscriber_count(&self, space: BusSpace, name: &[u8]) -> u64 {
+        self.state().router.subscriber_count(BusTopic::name(space, name))
     }
 
     /// The names with subscribers on nodes that answer, in order. With a pattern, only those that it fits.
     pub fn names(&self, space: BusSpace, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let state = self.state();
-        let (mut names, fits) =
-            (state.board.topics(space, TopicKind::Name), state.board.matcher(space));
+        let (mut names, matches) =
+            (state.router.topics(space, TopicKind::Name), state.router.matcher(space));
         drop(state);
-        names.retain(|name| pattern.is_none_or(|pattern| fits(pattern, name)));
+        names.retain(|name| pattern.is_none_or(|pattern| matches(pattern, name)));
         names
     }
 
     /// How many different patterns have subscribers on nodes that answer.
-    pub fn patterns(&self, space: BusSpace) -> u64 {
-        self.state().board.topics(space, TopicKind::Pattern).len() as u64
+    pub fn pattern_count(&self, space: BusSpace) -> u64 {
+        self.state().router.topics(space, TopicKind::Pattern).len() as u64
     }
 
     fn state(&self) -> MutexGuard<'_, BusState> {
@@ -186,30 +186,32 @@ impl Bus {
     }
 
     /// Changes the state, and wakes the tasks that the change concerns.
-    fn change<T>(&self, change: impl FnOnce(&mut BusState) -> T) -> T {
+    fn update<T>(&self, apply: impl FnOnce(&mut BusState) -> T) -> T {
         let mut state = self.state();
-        let result = change(&mut state);
-        self.note_room(&state);
-        let is_busy = state.board.is_busy();
+        let result = apply(&mut state);
+        self.update_capacity(&state);
+        let has_pending_work = state.router.has_pending_work();
         drop(state);
-        if is_busy {
-            self.0.due.notify_one();
+        if has_pending_work {
+            self.0.packets_due.notify_one();
         }
         result
     }
 
-    fn note_room(&self, state: &BusState) {
-        let has_room =
-            state.board.has_room() && state.desk.as_ref().is_none_or(SharingDesk::has_room);
-        if self.has_room() != has_room {
-            self.0.has_room.store(has_room, Ordering::Relaxed);
-            self.0.roomy.notify_waiters();
+    fn update_capacity(&self, state: &BusState) {
+        let has_capacity = state.router.has_capacity()
+            && state.bridge.as_ref().is_none_or(BridgeQueue::has_capacity);
+        if self.has_capacity() != has_capacity {
+            self.0.has_capacity.store(has_capacity, Ordering::Relaxed);
+            self.0.capacity_changed.notify_waiters();
         }
     }
 
-    fn note_settled(&self, board: &Switchboard) {
-        let round = board.settled();
-        self.0.settled.send_if_modified(|settled| std::mem::replace(settled, round) != round);
+    fn update_synced_round(&self, router: &Router) {
+        let round = router.synced_round();
+        self.0
+            .synced_round
+            .send_if_modified(|synced_round| std::mem::replace(synced_round, round) != round);
     }
 }
 

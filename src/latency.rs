@@ -6,42 +6,42 @@ use std::sync::{Arc, Mutex};
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
-use crate::durations::{Durations, ENDS_US};
+use crate::histogram::{BUCKET_BOUNDS_US, DurationHistogram};
 use crate::tasks::lock;
 
 /// Microseconds of a second.
-const SECOND_US: f64 = 1e6;
+const MICROS_PER_SECOND: f64 = 1e6;
 
 /// See the module. A clone counts together with the original.
 #[derive(Clone, Debug, Default)]
-pub struct Latency(Arc<Mutex<Durations>>);
+pub struct LatencyHistogram(Arc<Mutex<DurationHistogram>>);
 
-impl Latency {
+impl LatencyHistogram {
     /// Counts one duration.
-    pub fn note(&self, us: u64) {
-        lock(&self.0).note(us);
+    pub fn record(&self, us: u64) {
+        lock(&self.0).record(us);
     }
 
     /// Takes over what a thread has counted since the last time.
-    pub fn gather(&self, counted: &mut Durations) {
-        if *counted != Durations::default() {
-            lock(&self.0).add(&std::mem::take(counted));
+    pub fn merge_from(&self, local: &mut DurationHistogram) {
+        if *local != DurationHistogram::default() {
+            lock(&self.0).merge(&std::mem::take(local));
         }
     }
 
     /// Everything until now.
-    pub fn read(&self) -> Durations {
+    pub fn snapshot(&self) -> DurationHistogram {
         *lock(&self.0)
     }
 }
 
-impl TypedMetric for Latency {
+impl TypedMetric for LatencyHistogram {
     const TYPE: MetricType = MetricType::Histogram;
 }
 
-impl EncodeMetric for Latency {
+impl EncodeMetric for LatencyHistogram {
     fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        encode(&self.read(), encoder)
+        encode(&self.snapshot(), encoder)
     }
 
     fn metric_type(&self) -> MetricType {
@@ -50,10 +50,13 @@ impl EncodeMetric for Latency {
 }
 
 /// Writes durations as a histogram in seconds.
-pub fn encode(durations: &Durations, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-    let ends = ENDS_US.map(|end| end as f64 / SECOND_US).into_iter().chain([f64::INFINITY]);
-    let classes: Vec<(f64, u64)> = ends.zip(durations.counts().iter().copied()).collect();
+pub fn encode(durations: &DurationHistogram, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+    let bounds = BUCKET_BOUNDS_US
+        .map(|bound| bound as f64 / MICROS_PER_SECOND)
+        .into_iter()
+        .chain([f64::INFINITY]);
+    let buckets: Vec<(f64, u64)> = bounds.zip(durations.counts().iter().copied()).collect();
     let count = durations.counts().iter().sum();
-    let sum = durations.sum_us() as f64 / SECOND_US;
-    encoder.encode_histogram::<NoLabelSet>(sum, count, &classes, None)
+    let sum = durations.sum_us() as f64 / MICROS_PER_SECOND;
+    encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
 }

@@ -6,7 +6,7 @@
 //! - [`cli`]: the command line, a file for each command.
 //! - [`config`]: what an operator can set, and how it is checked.
 //! - [`node`]: the composition root. It wires the parts and decides nothing.
-//! - [`upkeep`]: how a running node looks after itself: its view, its readiness, its memory.
+//! - [`maintenance`]: how a running node looks after itself: its view, its readiness, its memory.
 //! - [`engine`]: the one task that runs the cores: events in, actions out to the shells.
 //! - Shells, which move bytes and events and don't know each other:
 //!   [`gateway`] (clients over WebSocket and HTTP), [`peers`] (links over QUIC, and TCP beside them), [`membership`] (gossip),
@@ -20,26 +20,26 @@
 //! - [`outbox_table`]: publishes what applications write into a table of PostgreSQL.
 //! - [`data_dir`]: the folder in which a node keeps what it holds while all nodes are down.
 //! - [`bus`]: messages between the processes of applications, on all nodes.
-//! - `line`: brings words to another node once and in their order, for the bus and for GatewayWorker.
+//! - `reliable_channel`: brings words to another node once and in their order, for the bus and for GatewayWorker.
 //! - [`hooks`]: how the gateway asks a backend about clients.
 //! - [`store`]: the values and queues of the cluster, for shells.
 //! - [`mailbox`]: the queues between shells and cores.
-//! - [`log`] and [`outlet`]: output that never holds a node up.
+//! - [`log`] and [`nonblocking_writer`]: output that never holds a node up.
 //! - `php`: reads and writes values as PHP serializes them.
-//! - [`plain`]: words of others, so that they can neither command a terminal nor begin a line of the log.
+//! - [`sanitize`]: words of others, so that they can neither command a terminal nor begin a line of the log.
 //! - [`tasks`]: starts all tasks and threads, so that none ends unnoticed.
 //! - [`traces`]: follows some publications, for a collector of OpenTelemetry.
-//! - [`intake`]: reads the bodies of HTTP requests, bounded in bytes, time and memory.
+//! - [`request_body`]: reads the bodies of HTTP requests, bounded in bytes, time and memory.
 //! - [`memory`]: how much memory a node may use, and how much its parts take.
 //! - [`allocator`]: gives memory back to the system.
 //! - [`latency`]: how long messages take, for metrics.
-//! - [`reading`]: reads files that an operator names.
-//! - [`trust`]: the authorities that the system trusts.
+//! - [`read`]: reads files that an operator names.
+//! - [`root_cas`]: the authorities that the system trusts.
 //! - [`linger`]: lets a busy thread wait a moment, so that it handles together what comes meanwhile.
 //! - The cores, which decide, and neither wait nor touch a socket: [`delivery`] on the clients' side,
 //!   [`ownership`] on the slots' side. Below them are [`protocol`], the types that all parts share, [`disk`], the data
 //!   that a node keeps while it is down, and [`mutant`], the rules that a test build switches off to check the tests.
-//!   [`durations`] and [`small_map`] are helpers.
+//!   [`histogram`] and [`small_map`] are helpers.
 //!
 //! Crates of their own are the cores, the links, the tasks and the reader of files, in `cores/`, `peers/`, `tasks/` and
 //! `reading/`, and `import/`, which knows the configuration of Centrifugo.
@@ -56,26 +56,26 @@ pub mod engine;
 pub mod gateway;
 pub mod gatewayworker;
 pub mod hooks;
-pub mod intake;
 pub mod latency;
-mod line;
 pub mod linger;
 pub mod log;
 pub mod mailbox;
+pub mod maintenance;
 pub mod membership;
 pub mod memory;
 pub mod node;
+pub mod nonblocking_writer;
 pub mod outbox_table;
-pub mod outlet;
 mod php;
-pub mod plain;
 pub mod ports;
 pub mod pusher;
 pub mod redis;
+mod reliable_channel;
+pub mod request_body;
+pub mod root_cas;
+pub mod sanitize;
 pub mod store;
 pub mod traces;
-pub mod trust;
-pub mod upkeep;
 pub mod workerman;
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod stepped_clock;
 #[path = "../tests/support/timing.rs"]
 mod timing;
 
-pub use orbweb_cores::{delivery, disk, durations, mutant, ownership, protocol, small_map};
+pub use orbweb_cores::{delivery, disk, histogram, mutant, ownership, protocol, small_map};
 pub use orbweb_peers as peers;
 pub use orbweb_reading as reading;
 pub use orbweb_tasks as tasks;

@@ -12,33 +12,33 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 const WINDOW: Duration = Duration::from_millis(50);
 /// Pause before a thread tries to linger again after it found nothing to handle together. Perhaps a client
 /// waits for each answer before it sends more, and lingering would slow it down.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 thread_local! {
-    static ARRIVED: Cell<u32> = const { Cell::new(0) };
+    static ARRIVALS: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Counts what came to this thread from outside: readable sockets of clients, datagrams of peers.
-pub fn arrived(things: u32) {
-    ARRIVED.set(ARRIVED.get().saturating_add(things));
+pub fn record_arrivals(count: u32) {
+    ARRIVALS.set(ARRIVALS.get().saturating_add(count));
 }
 
 /// A runtime for the thread that blocks on it. The thread waits for `linger` where that pays; zero = never.
 pub fn runtime(linger: Duration) -> io::Result<LocalRuntime> {
-    let pace = LingerPace::new(linger, Instant::now());
-    paced((!linger.is_zero()).then(|| Arc::new(Mutex::new(pace))))
+    let policy = LingerPolicy::new(linger, Instant::now());
+    build_runtime((!linger.is_zero()).then(|| Arc::new(Mutex::new(policy))))
 }
 
-fn paced(pace: Option<Arc<Mutex<LingerPace>>>) -> io::Result<LocalRuntime> {
+fn build_runtime(policy: Option<Arc<Mutex<LingerPolicy>>>) -> io::Result<LocalRuntime> {
     let mut builder = Builder::new_current_thread();
     builder.enable_all();
-    if let Some(pace) = pace {
+    if let Some(policy) = policy {
         builder.on_thread_park(move || {
             // Only this thread takes the lock, and a panic under it would have ended the thread.
-            let rest = |mut pace: MutexGuard<'_, LingerPace>| {
-                pace.rest(ARRIVED.take(), Instant::now()).then_some(pace.linger)
+            let linger_time = |mut policy: MutexGuard<'_, LingerPolicy>| {
+                policy.on_park(ARRIVALS.take(), Instant::now()).then_some(policy.linger)
             };
-            if let Some(linger) = pace.lock().ok().and_then(rest) {
+            if let Some(linger) = policy.lock().ok().and_then(linger_time) {
                 std::thread::sleep(linger);
             }
         });
@@ -48,42 +48,49 @@ fn paced(pace: Option<Arc<Mutex<LingerPace>>>) -> io::Result<LocalRuntime> {
 
 /// How much comes to a thread, and whether lingering pays.
 #[derive(Debug)]
-struct LingerPace {
+struct LingerPolicy {
     linger: Duration,
-    lingers: bool,
+    is_lingering: bool,
     /// When this window began.
-    began: Instant,
+    window_start: Instant,
     /// How much came since then.
-    arrived: u32,
+    arrivals: u32,
     /// How often the thread had nothing to do since then.
-    rests: u32,
+    parks: u32,
     /// The thread doesn't try to linger before this.
     not_before: Instant,
 }
 
-impl LingerPace {
+impl LingerPolicy {
     fn new(linger: Duration, now: Instant) -> Self {
-        Self { linger, lingers: false, began: now, arrived: 0, rests: 0, not_before: now }
+        Self {
+            linger,
+            is_lingering: false,
+            window_start: now,
+            arrivals: 0,
+            parks: 0,
+            not_before: now,
+        }
     }
 
     /// To be called when the thread has nothing to do; `arrived` is what came since the last call. Returns
     /// whether to linger.
-    fn rest(&mut self, arrived: u32, now: Instant) -> bool {
-        self.arrived = self.arrived.saturating_add(arrived);
-        self.rests += 1;
-        let elapsed = now.duration_since(self.began);
+    fn on_park(&mut self, arrivals: u32, now: Instant) -> bool {
+        self.arrivals = self.arrivals.saturating_add(arrivals);
+        self.parks += 1;
+        let elapsed = now.duration_since(self.window_start);
         if elapsed >= WINDOW {
             // Lingering pays if the thread finds more than one thing at a time: to be woken by the clock
             // costs time, too.
-            if self.lingers && u64::from(self.arrived) * 4 < u64::from(self.rests) * 5 {
-                self.lingers = false;
-                self.not_before = now + AGAIN_AFTER;
-            } else if !self.lingers && now >= self.not_before {
-                self.lingers = self.linger * self.arrived * 2 >= elapsed * 3;
+            if self.is_lingering && u64::from(self.arrivals) * 4 < u64::from(self.parks) * 5 {
+                self.is_lingering = false;
+                self.not_before = now + RETRY_DELAY;
+            } else if !self.is_lingering && now >= self.not_before {
+                self.is_lingering = self.linger * self.arrivals * 2 >= elapsed * 3;
             }
-            (self.began, self.arrived, self.rests) = (now, 0, 0);
+            (self.window_start, self.arrivals, self.parks) = (now, 0, 0);
         }
-        self.lingers
+        self.is_lingering
     }
 }
 
@@ -95,73 +102,77 @@ mod tests {
 
     /// Simulates a second in which each of `senders` sends something `pause` after the thread took the last
     /// thing from it. Returns how often the thread was woken, and how much it was sent.
-    fn second(
-        pace: &mut LingerPace,
+    fn simulate_second(
+        policy: &mut LingerPolicy,
         now: &mut Instant,
         senders: u32,
-        pause: Duration,
+        delay: Duration,
     ) -> (u32, u32) {
         let end = *now + Duration::from_secs(1);
-        let mut due: Vec<Instant> = (0..senders).map(|n| *now + pause * n / senders).collect();
-        let (mut rests, mut sent) = (0, 0);
-        let mut arrived = 0;
+        let mut due: Vec<Instant> = (0..senders).map(|n| *now + delay * n / senders).collect();
+        let (mut parks, mut sent) = (0, 0);
+        let mut arrivals = 0;
         while *now < end {
-            if pace.rest(arrived, *now) {
+            if policy.on_park(arrivals, *now) {
                 *now += LINGER;
             }
             *now = (*now).max(*due.iter().min().unwrap());
-            arrived = 0;
+            arrivals = 0;
             for due in due.iter_mut().filter(|due| **due <= *now) {
-                *due = *now + pause;
-                arrived += 1;
+                *due = *now + delay;
+                arrivals += 1;
             }
-            (rests, sent) = (rests + 1, sent + arrived);
+            (parks, sent) = (parks + 1, sent + arrivals);
         }
-        (rests, sent)
+        (parks, sent)
     }
 
     #[test]
-    fn a_thread_lingers_where_much_comes_from_many() {
+    fn a_thread_lingers_under_high_load_from_many_senders() {
         let mut now = Instant::now();
-        let mut pace = LingerPace::new(LINGER, now);
+        let mut policy = LingerPolicy::new(LINGER, now);
         let millis = Duration::from_millis;
-        let (rests, sent) = second(&mut pace, &mut now, 100, millis(100));
-        assert_eq!((rests, pace.lingers), (sent, false), "a thousand a second are woken for");
-        let (rests, sent) = second(&mut pace, &mut now, 1_000, millis(100));
-        assert!(pace.lingers && rests * 4 < sent, "{rests} times for {sent}");
-        let (rests, sent) = second(&mut pace, &mut now, 100, millis(100));
-        assert!(!pace.lingers && rests * 10 > sent * 9, "{rests} times for {sent}");
+        let (parks, sent) = simulate_second(&mut policy, &mut now, 100, millis(100));
+        assert_eq!(
+            (parks, policy.is_lingering),
+            (sent, false),
+            "a thousand a second are woken for"
+        );
+        let (parks, sent) = simulate_second(&mut policy, &mut now, 1_000, millis(100));
+        assert!(policy.is_lingering && parks * 4 < sent, "{parks} times for {sent}");
+        let (parks, sent) = simulate_second(&mut policy, &mut now, 100, millis(100));
+        assert!(!policy.is_lingering && parks * 10 > sent * 9, "{parks} times for {sent}");
     }
 
     #[test]
-    fn who_waits_for_each_answer_is_hardly_slowed_down() {
+    fn a_client_that_waits_for_each_response_is_hardly_slowed_down() {
         let mut now = Instant::now();
-        let mut pace = LingerPace::new(LINGER, now);
+        let mut policy = LingerPolicy::new(LINGER, now);
         for _ in 0..3 {
-            let (_, sent) = second(&mut pace, &mut now, 1, Duration::from_micros(100));
+            let (_, sent) = simulate_second(&mut policy, &mut now, 1, Duration::from_micros(100));
             assert!(sent > 9_500, "{sent} of 10,000");
         }
     }
 
     #[test]
-    fn a_runtime_that_lingers_does_what_comes() {
-        let pace = Arc::new(Mutex::new(LingerPace::new(LINGER, Instant::now())));
-        let (question, mut asked) = tokio::sync::mpsc::channel::<u32>(1);
-        let other = std::thread::spawn(move || {
-            let sent = (0..).take_while(|number| question.blocking_send(*number).is_ok());
+    fn a_lingering_runtime_handles_every_message() {
+        let policy = Arc::new(Mutex::new(LingerPolicy::new(LINGER, Instant::now())));
+        let (tx, mut rx) = tokio::sync::mpsc::channel::<u32>(1);
+        let sender_thread = std::thread::spawn(move || {
+            let sent = (0..).take_while(|number| tx.blocking_send(*number).is_ok());
             sent.count()
         });
-        paced(Some(pace.clone())).unwrap().block_on(async {
-            let (mut heard, mut lingering) = (0, 0);
+        build_runtime(Some(policy.clone())).unwrap().block_on(async {
+            let (mut received, mut lingering) = (0, 0);
             while lingering < 100 {
-                assert_eq!(asked.recv().await, Some(heard));
+                assert_eq!(rx.recv().await, Some(received));
                 // Enough to make it linger.
-                arrived(10);
-                heard += 1;
-                lingering += u32::from(pace.lock().unwrap().lingers);
+                record_arrivals(10);
+                received += 1;
+                lingering += u32::from(policy.lock().unwrap().is_lingering);
             }
-            drop(asked);
+            drop(rx);
         });
-        assert!(other.join().unwrap() >= 100);
+        assert!(sender_thread.join().unwrap() >= 100);
     }
 }

@@ -1,4 +1,4 @@
-//! The queues between shells and cores. They are bounded, and only `CoreSender::push` waits for room.
+//! The queues between shells and cores. They are bounded, and only `EngineSender::push` waits for room.
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -9,22 +9,22 @@ use crate::ownership::parked::PARKED_MAX;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::Incarnation;
 
-use crate::delivery::core::Core;
 use crate::delivery::event::{Event, Reply};
 use crate::delivery::operations::OPERATIONS_MAX;
+use crate::delivery::state_machine::StateMachine;
 
-mod handed;
+mod shared_delivery;
 
-pub use handed::{Frames, Handed};
+pub use shared_delivery::{FrameCache, SharedDelivery};
 
 /// Events that may wait for the cores: as many as there may be requests whose answers are awaited.
-pub const CORE_MAILBOX_LEN: usize = OPERATIONS_MAX;
+pub const ENGINE_MAILBOX_LEN: usize = OPERATIONS_MAX;
 /// Messages that may wait for one shard: there is room for what one event can bring. When a claim ends, all
 /// requests that have waited for it go on, and each brings a reply and a delivery.
 pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
 
 /// The cores. Only the engine changes them, and only it waits for the lock. Others may read while it is free.
-pub type SharedCore = Arc<Mutex<Core>>;
+pub type SharedStateMachine = Arc<Mutex<StateMachine>>;
 
 /// The mailbox is full or its reader is gone: nothing was handed over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -33,12 +33,12 @@ pub struct Busy;
 
 /// Sends events to the cores.
 #[derive(Clone, Debug)]
-pub struct CoreSender(mpsc::Sender<Event>);
+pub struct EngineSender(mpsc::Sender<Event>);
 
-impl CoreSender {
+impl EngineSender {
     /// A mailbox and its reader's end.
     pub fn channel() -> (Self, mpsc::Receiver<Event>) {
-        let (tx, rx) = mpsc::channel(CORE_MAILBOX_LEN);
+        let (tx, rx) = mpsc::channel(ENGINE_MAILBOX_LEN);
         (Self(tx), rx)
     }
 
@@ -48,7 +48,7 @@ impl CoreSender {
     }
 
     /// How many events wait.
-    pub fn waiting(&self) -> usize {
+    pub fn queued(&self) -> usize {
         self.0.max_capacity() - self.0.capacity()
     }
 
@@ -70,13 +70,13 @@ pub enum ShardMessage {
         reply: Reply,
     },
     /// For all subscribers of its channel on the shard.
-    Deliver(Handed),
+    Deliver(SharedDelivery),
     /// To be answered by [`Ask::Echo`](crate::delivery::event::Ask::Echo) about this channel.
     Echo {
         /// The channel.
         channel: Channel,
         /// Comes back in the echo.
-        of: (Incarnation, u64),
+        remote_id: (Incarnation, u64),
     },
 }
 
@@ -116,8 +116,8 @@ impl ShardSender {
 
 impl ShardReceiver {
     /// Waits for messages and takes up to `limit` of them. 0 = no sender is left. Cancel-safe.
-    pub async fn recv_many(&mut self, into: &mut Vec<ShardMessage>, limit: usize) -> usize {
-        self.queue.recv_many(into, limit).await
+    pub async fn recv_many(&mut self, buffer: &mut Vec<ShardMessage>, limit: usize) -> usize {
+        self.queue.recv_many(buffer, limit).await
     }
 
     /// Whether messages were lost since the last call.

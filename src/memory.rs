@@ -12,19 +12,19 @@ pub use orbweb_cores::ownership::headroom::Headroom;
 orbweb_cores::named_enum! {
     /// A part of the node that takes memory.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum MemoryPart,
+    pub enum MemoryCategory,
     /// The part as metrics and the log name it.
-    word {
+    label {
         /// Streams and records of users.
-        Held: "held",
+        Stored: "held",
         /// Operations that wait for other nodes.
-        Waiting: "waiting",
+        Pending: "waiting",
         /// Answers and deliveries that clients haven't read yet.
         Unsent: "unsent",
         /// Messages and requests of clients whose end hasn't come yet.
-        Arriving: "arriving",
+        Incoming: "arriving",
         /// Unfinished messages of WebSocket clients that haven't connected yet, and their commands that wait.
-        Strangers: "strangers",
+        Unauthenticated: "strangers",
         /// The same of clients that have.
         Messages: "messages",
         /// Data that the node keeps for clients: subscriptions, filters, what their tokens say.
@@ -37,11 +37,11 @@ orbweb_cores::named_enum! {
 /// The share of streams, records and waiting operations, in sixteenths of what the process itself and its
 /// clients leave. The part that has no share is for copies that other nodes send before they learn that
 /// this one is short of memory.
-const KEPT_SHARE: u64 = 10;
+const STORAGE_SHARE: u64 = 10;
 /// The share of answers and deliveries that clients haven't read, in sixteenths of the same.
 const UNSENT_SHARE: u64 = 2;
 /// The share of messages and requests that haven't come to their end, in sixteenths of the same.
-const ARRIVING_SHARE: u64 = 1;
+const INCOMING_SHARE: u64 = 1;
 /// The share of unfinished messages and waiting commands of clients that haven't connected yet, in sixteenths of the
 /// same. Anybody can begin a message, so those of connected clients have as large a share of their own.
 const MESSAGES_SHARE: u64 = 1;
@@ -53,24 +53,24 @@ const FULL_SHARE: u64 = 14;
 
 /// The budget of one node; see the module. A clone is the same budget.
 #[derive(Clone, Debug)]
-pub struct Memory(Arc<Budget>);
+pub struct MemoryBudget(Arc<BudgetState>);
 
 #[derive(Debug)]
-struct Budget {
+struct BudgetState {
     max: u64,
-    used: [AtomicU64; MemoryPart::ALL.len()],
-    room: AtomicU8,
+    used: [AtomicU64; MemoryCategory::ALL.len()],
+    headroom: AtomicU8,
 }
 
-impl Memory {
+impl MemoryBudget {
     /// A budget of `max` bytes.
     pub fn new(max: u64) -> Self {
-        Self(Arc::new(Budget { max, used: Default::default(), room: AtomicU8::new(0) }))
+        Self(Arc::new(BudgetState { max, used: Default::default(), headroom: AtomicU8::new(0) }))
     }
 
     /// The budget of this process: `configured`, or else three quarters of the memory of the
     /// container or the machine.
-    pub fn of_process(configured: Option<u64>) -> Self {
+    pub fn for_process(configured: Option<u64>) -> Self {
         Self::new(configured.unwrap_or_else(|| limit::available() / 4 * 3))
     }
 
@@ -80,183 +80,203 @@ impl Memory {
     }
 
     /// How many bytes a part takes.
-    pub fn used_by(&self, part: MemoryPart) -> u64 {
-        self.0.used[part as usize].load(Ordering::Relaxed)
+    pub fn used_by(&self, category: MemoryCategory) -> u64 {
+        self.0.used[category as usize].load(Ordering::Relaxed)
     }
 
     /// Notes how many bytes a part takes.
-    pub fn set(&self, part: MemoryPart, bytes: u64) {
-        self.0.used[part as usize].store(bytes, Ordering::Relaxed);
+    pub fn set_used(&self, category: MemoryCategory, bytes: u64) {
+        self.0.used[category as usize].store(bytes, Ordering::Relaxed);
     }
 
     /// Bytes that streams, records and waiting operations may take together.
-    pub fn room_to_keep(&self) -> u64 {
-        self.share(KEPT_SHARE)
+    pub fn storage_capacity(&self) -> u64 {
+        self.share(STORAGE_SHARE)
     }
 
     /// Notes whether the node has room for more data that it must keep.
-    pub fn set_room(&self, room: Headroom) {
-        self.0.room.store(room as u8, Ordering::Relaxed);
+    pub fn set_headroom(&self, headroom: Headroom) {
+        self.0.headroom.store(headroom as u8, Ordering::Relaxed);
     }
 
     /// Whether the node has room for more data that it must keep.
-    pub fn room(&self) -> Headroom {
-        Headroom::ALL[usize::from(self.0.room.load(Ordering::Relaxed))]
+    pub fn headroom(&self) -> Headroom {
+        Headroom::ALL[usize::from(self.0.headroom.load(Ordering::Relaxed))]
     }
 
     /// Whether the node refuses some data that it would have to keep.
-    pub fn is_short(&self) -> bool {
-        self.room().is_short()
+    pub fn is_low(&self) -> bool {
+        self.headroom().is_low_on_memory()
     }
 
     /// Whether so many more bytes may wait for clients to read them.
-    pub fn has_room(&self, bytes: usize) -> bool {
-        self.used_by(MemoryPart::Unsent).saturating_add(bytes as u64)
-            <= self.room_of(MemoryPart::Unsent)
+    pub fn has_unsent_capacity(&self, bytes: usize) -> bool {
+        self.used_by(MemoryCategory::Unsent).saturating_add(bytes as u64)
+            <= self.capacity_of(MemoryCategory::Unsent)
     }
 
     /// A meter for the bytes that clients of one thread haven't read yet.
-    pub fn unsent(&self) -> Meter {
-        Meter { memory: self.clone(), part: MemoryPart::Unsent, bytes: 0, told: 0 }
+    pub fn unsent_tracker(&self) -> MemoryTracker {
+        MemoryTracker {
+            memory: self.clone(),
+            category: MemoryCategory::Unsent,
+            bytes: 0,
+            reported: 0,
+        }
     }
 
-    /// A meter for the bytes of messages and requests whose end hasn't come yet. Take them by [`Meter::try_add`].
-    pub fn arriving(&self) -> Meter {
-        Meter { memory: self.clone(), part: MemoryPart::Arriving, bytes: 0, told: 0 }
+    /// A meter for the bytes of messages and requests whose end hasn't come yet. Take them by [`MemoryTracker::try_add`].
+    pub fn incoming_tracker(&self) -> MemoryTracker {
+        MemoryTracker {
+            memory: self.clone(),
+            category: MemoryCategory::Incoming,
+            bytes: 0,
+            reported: 0,
+        }
     }
 
     /// Makes bytes that count as unsent as long as anybody holds them.
-    pub fn counted(&self, mut bytes: Vec<u8>) -> Bytes {
+    pub fn track_unsent(&self, mut bytes: Vec<u8>) -> Bytes {
         bytes.shrink_to_fit();
-        self.taken_by(MemoryPart::Unsent, bytes.len()).hold(bytes)
+        self.charge(MemoryCategory::Unsent, bytes.len()).attach_to(bytes)
     }
 
     /// Bytes that a part may take.
-    fn room_of(&self, part: MemoryPart) -> u64 {
-        match part {
-            MemoryPart::Held | MemoryPart::Waiting => self.room_to_keep(),
-            MemoryPart::Unsent => self.share(UNSENT_SHARE),
-            MemoryPart::Arriving => self.share(ARRIVING_SHARE),
-            MemoryPart::Strangers | MemoryPart::Messages => self.share(MESSAGES_SHARE),
-            MemoryPart::Clients => self.room_for_clients(),
-            MemoryPart::Process => self.max(),
+    fn capacity_of(&self, category: MemoryCategory) -> u64 {
+        match category {
+            MemoryCategory::Stored | MemoryCategory::Pending => self.storage_capacity(),
+            MemoryCategory::Unsent => self.share(UNSENT_SHARE),
+            MemoryCategory::Incoming => self.share(INCOMING_SHARE),
+            MemoryCategory::Unauthenticated | MemoryCategory::Messages => {
+                self.share(MESSAGES_SHARE)
+            }
+            MemoryCategory::Clients => self.client_capacity(),
+            MemoryCategory::Process => self.max(),
         }
     }
 
     /// Bytes that clients may have the node keep. Connections and data that are there already leave less.
-    fn room_for_clients(&self) -> u64 {
-        let sum = |parts: &[MemoryPart]| parts.iter().map(|part| self.used_by(*part)).sum::<u64>();
-        let left = |sixteenths: u64, used: u64| (self.max() / 16 * sixteenths).saturating_sub(used);
-        let data = sum(&[MemoryPart::Held, MemoryPart::Waiting, MemoryPart::Process]);
-        left(PROCESS_SHARE, self.used_by(MemoryPart::Process)).min(left(FULL_SHARE, data))
+    fn client_capacity(&self) -> u64 {
+        let sum = |categories: &[MemoryCategory]| {
+            categories.iter().map(|category| self.used_by(*category)).sum::<u64>()
+        };
+        let remaining =
+            |sixteenths: u64, used: u64| (self.max() / 16 * sixteenths).saturating_sub(used);
+        let data = sum(&[MemoryCategory::Stored, MemoryCategory::Pending, MemoryCategory::Process]);
+        remaining(PROCESS_SHARE, self.used_by(MemoryCategory::Process))
+            .min(remaining(FULL_SHARE, data))
     }
 
     /// Whether clients may have the node keep so many more bytes.
-    pub fn has_room_for_client(&self, bytes: usize) -> bool {
-        self.used_by(MemoryPart::Clients).saturating_add(bytes as u64) <= self.room_for_clients()
+    pub fn has_client_capacity(&self, bytes: usize) -> bool {
+        self.used_by(MemoryCategory::Clients).saturating_add(bytes as u64) <= self.client_capacity()
     }
 
     /// A meter for a part.
-    pub fn meter(&self, part: MemoryPart) -> Meter {
-        Meter { memory: self.clone(), part, bytes: 0, told: 0 }
+    pub fn tracker(&self, category: MemoryCategory) -> MemoryTracker {
+        MemoryTracker { memory: self.clone(), category, bytes: 0, reported: 0 }
     }
 
     /// Counts bytes that a client has the node keep, as long as anybody holds them. Short ones are a part of what a
     /// connection takes.
-    pub fn kept(&self, bytes: Bytes) -> Bytes {
-        if bytes.len() < SHORT_BYTES { bytes } else { self.taken(bytes.len()).hold(bytes) }
+    pub fn track_client_bytes(&self, bytes: Bytes) -> Bytes {
+        if bytes.len() < TRACKED_BYTES_MIN {
+            bytes
+        } else {
+            self.charge_clients(bytes.len()).attach_to(bytes)
+        }
     }
 
     /// Counts as many bytes that a client has the node keep, until the meter is dropped.
-    pub fn taken(&self, bytes: usize) -> Meter {
-        self.taken_by(MemoryPart::Clients, bytes)
+    pub fn charge_clients(&self, bytes: usize) -> MemoryTracker {
+        self.charge(MemoryCategory::Clients, bytes)
     }
 
     /// The budget learns of them at once, because many small meters may each have less than a step.
-    fn taken_by(&self, part: MemoryPart, bytes: usize) -> Meter {
-        let mut meter = self.meter(part);
-        meter.bytes = bytes as u64;
-        meter.tell(0);
-        meter
+    fn charge(&self, category: MemoryCategory, bytes: usize) -> MemoryTracker {
+        let mut tracker = self.tracker(category);
+        tracker.bytes = bytes as u64;
+        tracker.report(0);
+        tracker
     }
 
     fn share(&self, sixteenths: u64) -> u64 {
-        let process = self.used_by(MemoryPart::Process) + self.used_by(MemoryPart::Clients);
+        let process = self.used_by(MemoryCategory::Process) + self.used_by(MemoryCategory::Clients);
         self.max().saturating_sub(process) / 16 * sixteenths
     }
 }
 
 /// A budget without a bound, for a gateway that runs without a node.
-impl Default for Memory {
+impl Default for MemoryBudget {
     fn default() -> Self {
         Self::new(u64::MAX)
     }
 }
 
 /// Longest bytes that need no meter of their own when a client has the node keep them.
-const SHORT_BYTES: usize = 256;
+const TRACKED_BYTES_MIN: usize = 256;
 /// How many bytes a meter may differ from what it last told.
-const STEP: u64 = 64 * 1024;
+const REPORT_THRESHOLD: u64 = 64 * 1024;
 
 /// The bytes that one thread adds to a part. It tells the budget in steps, so that threads seldom touch
 /// the same cache line. When it is dropped, its bytes are free.
 #[derive(Debug)]
-pub struct Meter {
-    memory: Memory,
-    part: MemoryPart,
+pub struct MemoryTracker {
+    memory: MemoryBudget,
+    category: MemoryCategory,
     bytes: u64,
-    told: u64,
+    reported: u64,
 }
 
-impl Meter {
+impl MemoryTracker {
     /// Counts more bytes as in use.
     pub fn add(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
-        self.tell(STEP);
+        self.report(REPORT_THRESHOLD);
     }
 
     /// Counts more bytes as in use if the part has room for them, and returns whether it has. The budget learns of them
     /// at once, so that many small meters can't take more than the part may.
     pub fn try_add(&mut self, bytes: usize) -> bool {
         self.bytes += bytes as u64;
-        let fits = self.fits();
-        if !fits {
+        let has_capacity = self.is_within_capacity();
+        if !has_capacity {
             self.bytes -= bytes as u64;
-            self.tell(0);
+            self.report(0);
         }
-        fits
+        has_capacity
     }
 
     /// Counts bytes as free again.
     pub fn sub(&mut self, bytes: usize) {
         debug_assert!(self.bytes >= bytes as u64, "only what was added is free again");
         self.bytes = self.bytes.saturating_sub(bytes as u64);
-        self.tell(STEP);
+        self.report(REPORT_THRESHOLD);
     }
 
     /// Whether its part is within its share, all bytes of this meter included.
-    pub fn fits(&mut self) -> bool {
-        self.tell(0);
-        self.memory.used_by(self.part) <= self.memory.room_of(self.part)
+    pub fn is_within_capacity(&mut self) -> bool {
+        self.report(0);
+        self.memory.used_by(self.category) <= self.memory.capacity_of(self.category)
     }
 
     /// Makes bytes that this meter counts as long as anybody holds them.
-    pub fn hold(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        struct MeteredBytes<B> {
+    pub fn attach_to(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        struct TrackedBytes<B> {
             bytes: B,
-            _meter: Meter,
+            _tracker: MemoryTracker,
         }
-        impl<B: AsRef<[u8]>> AsRef<[u8]> for MeteredBytes<B> {
+        impl<B: AsRef<[u8]>> AsRef<[u8]> for TrackedBytes<B> {
             fn as_ref(&self) -> &[u8] {
                 self.bytes.as_ref()
             }
         }
-        Bytes::from_owner(MeteredBytes { bytes, _meter: self })
+        Bytes::from_owner(TrackedBytes { bytes, _tracker: self })
     }
 
     /// Whether this meter has no more than one of so many equal parts of the share.
-    pub fn is_modest(&self, parts: usize) -> bool {
-        self.bytes <= self.memory.room_of(self.part) / parts.max(1) as u64
+    pub fn is_within_fair_share(&self, consumers: usize) -> bool {
+        self.bytes <= self.memory.capacity_of(self.category) / consumers.max(1) as u64
     }
 
     /// Bytes in use.
@@ -264,22 +284,22 @@ impl Meter {
         self.bytes
     }
 
-    /// Tells the budget if the difference is at least `step` bytes.
-    fn tell(&mut self, step: u64) {
-        if self.bytes.abs_diff(self.told) < step {
+    /// Tells the budget if the difference is at least `threshold` bytes.
+    fn report(&mut self, threshold: u64) {
+        if self.bytes.abs_diff(self.reported) < threshold {
             return;
         }
-        let used = &self.memory.0.used[self.part as usize];
+        let used = &self.memory.0.used[self.category as usize];
         // If the number has become smaller, the difference wraps around, and so does the sum.
-        used.fetch_add(self.bytes.wrapping_sub(self.told), Ordering::Relaxed);
-        self.told = self.bytes;
+        used.fetch_add(self.bytes.wrapping_sub(self.reported), Ordering::Relaxed);
+        self.reported = self.bytes;
     }
 }
 
-impl Drop for Meter {
+impl Drop for MemoryTracker {
     fn drop(&mut self) {
         self.bytes = 0;
-        self.tell(0);
+        self.report(0);
     }
 }
 
@@ -288,60 +308,66 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_part_has_a_share_of_what_the_process_leaves() {
-        let memory = Memory::new(17 << 20);
-        memory.set(MemoryPart::Process, 1 << 20);
-        assert_eq!(memory.room_to_keep(), 10 << 20);
-        assert!(memory.has_room(2 << 20) && !memory.has_room((2 << 20) + 1));
-        memory.set(MemoryPart::Process, 20 << 20);
-        assert!(!memory.has_room(1), "the process alone takes more than it may");
+    fn each_category_has_a_share_of_what_the_process_leaves() {
+        let memory = MemoryBudget::new(17 << 20);
+        memory.set_used(MemoryCategory::Process, 1 << 20);
+        assert_eq!(memory.storage_capacity(), 10 << 20);
+        assert!(memory.has_unsent_capacity(2 << 20) && !memory.has_unsent_capacity((2 << 20) + 1));
+        memory.set_used(MemoryCategory::Process, 20 << 20);
+        assert!(!memory.has_unsent_capacity(1), "the process alone takes more than it may");
     }
 
     #[test]
-    fn meters_tell_in_steps_and_free_what_they_held() {
-        let memory = Memory::new(1 << 30);
-        let (mut one, mut other) = (memory.unsent(), memory.unsent());
+    fn trackers_report_in_batches_and_release_their_bytes_on_drop() {
+        let memory = MemoryBudget::new(1 << 30);
+        let (mut one, mut other) = (memory.unsent_tracker(), memory.unsent_tracker());
         one.add(1_000);
-        assert_eq!((one.bytes(), memory.used_by(MemoryPart::Unsent)), (1_000, 0));
+        assert_eq!((one.bytes(), memory.used_by(MemoryCategory::Unsent)), (1_000, 0));
         one.add(100_000);
         other.add(200_000);
-        assert_eq!(memory.used_by(MemoryPart::Unsent), 301_000);
+        assert_eq!(memory.used_by(MemoryCategory::Unsent), 301_000);
         other.sub(150_000);
-        assert_eq!(memory.used_by(MemoryPart::Unsent), 151_000);
+        assert_eq!(memory.used_by(MemoryCategory::Unsent), 151_000);
         drop(one);
-        assert_eq!(memory.used_by(MemoryPart::Unsent), 50_000);
+        assert_eq!(memory.used_by(MemoryCategory::Unsent), 50_000);
         drop(other);
-        assert_eq!(memory.used_by(MemoryPart::Unsent), 0);
+        assert_eq!(memory.used_by(MemoryCategory::Unsent), 0);
     }
 
     #[test]
-    fn unfinished_messages_have_a_share_however_many_there_are() {
-        let memory = Memory::new(16 << 20);
-        let mut meters: Vec<_> = (0..2_000).map(|_| memory.arriving()).collect();
-        let taken = meters.iter_mut().map(|meter| meter.try_add(1 << 10)).filter(|taken| *taken);
-        assert_eq!((taken.count(), memory.used_by(MemoryPart::Arriving)), (1 << 10, 1 << 20));
-        meters[0].sub(1 << 10);
-        drop(meters.split_off(1));
-        assert!(meters[0].try_add(1 << 20) && !meters[0].try_add(1));
+    fn incomplete_messages_stay_within_their_share_however_many_there_are() {
+        let memory = MemoryBudget::new(16 << 20);
+        let mut trackers: Vec<_> = (0..2_000).map(|_| memory.incoming_tracker()).collect();
+        let accepted = trackers
+            .iter_mut()
+            .map(|tracker| tracker.try_add(1 << 10))
+            .filter(|accepted| *accepted);
+        assert_eq!(
+            (accepted.count(), memory.used_by(MemoryCategory::Incoming)),
+            (1 << 10, 1 << 20)
+        );
+        trackers[0].sub(1 << 10);
+        drop(trackers.split_off(1));
+        assert!(trackers[0].try_add(1 << 20) && !trackers[0].try_add(1));
     }
 
     #[test]
-    fn a_node_without_a_bound_has_room() {
-        let memory = Memory::default();
-        assert!(memory.arriving().try_add(1 << 40));
-        memory.set(MemoryPart::Held, 1 << 50);
-        assert!(memory.has_room(1 << 50));
-        assert_eq!(Headroom::Enough.after(1 << 50, memory.room_to_keep()), Headroom::Enough);
+    fn an_unbounded_budget_always_has_capacity() {
+        let memory = MemoryBudget::default();
+        assert!(memory.incoming_tracker().try_add(1 << 40));
+        memory.set_used(MemoryCategory::Stored, 1 << 50);
+        assert!(memory.has_unsent_capacity(1 << 50));
+        assert_eq!(Headroom::Enough.updated(1 << 50, memory.storage_capacity()), Headroom::Enough);
     }
 
     #[test]
-    fn the_room_is_told_to_all_threads() {
-        let memory = Memory::new(1 << 30);
-        assert!(!memory.is_short());
-        for room in Headroom::ALL {
-            memory.clone().set_room(room);
-            assert_eq!(memory.room(), room);
-            assert_eq!(memory.is_short(), [Headroom::Little, Headroom::No].contains(&room));
+    fn the_headroom_is_shared_by_all_clones() {
+        let memory = MemoryBudget::new(1 << 30);
+        assert!(!memory.is_low());
+        for headroom in Headroom::ALL {
+            memory.clone().set_headroom(headroom);
+            assert_eq!(memory.headroom(), headroom);
+            assert_eq!(memory.is_low(), [Headroom::Low, Headroom::Exhausted].contains(&headroom));
         }
     }
 }

@@ -3,27 +3,27 @@
 mod bus;
 mod certificates;
 mod clock;
+mod cluster;
+mod context;
 mod credentials;
+mod drain_notice;
 mod environment;
-mod facts;
+mod forwarder;
 mod gatewayworker;
-mod informant;
 mod metrics;
-mod neighbours;
-mod notice;
 mod open_files;
 mod outbox;
-mod place;
+mod port_probe;
 mod ports;
-mod post;
+mod query_handler;
 mod redis;
 mod reload;
 mod self_check;
 mod settings;
 mod shards;
 mod signals;
-mod started;
 mod systemd;
+mod task_set;
 #[cfg(test)]
 mod tests;
 mod traces;
@@ -38,113 +38,120 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::api::{Api, DepartureStage, NodeFacts, Remains};
+use crate::api::{Api, DrainOutcome, DrainStage, NodeContext};
 use crate::bus::Bus;
 use crate::config::Config;
 use crate::data_dir::DataDirError;
-use crate::delivery::event::{CoreStatus, Event};
+use crate::delivery::event::{Event, StateMachineStatus};
 use crate::engine::Progress;
 use crate::gateway::Gateway;
 use crate::gateway::socket::Listener;
 use crate::gateway::socket::tls::Certificate;
 use crate::gatewayworker::GatewayWorker;
 use crate::hooks::HookStats;
-use crate::hooks::news::Reports;
+use crate::hooks::webhooks::LocalEvents;
 use crate::log;
-use crate::mailbox::CoreSender;
+use crate::mailbox::EngineSender;
 use crate::membership::{MemberState, Membership};
 use crate::peers::Peers;
 use crate::ports::Ports;
 use crate::protocol::peer::SlotRange;
-use crate::tasks::{self, Broken};
+use crate::tasks::{self, TaskExit};
 
-pub use crate::upkeep::token_keys::token_verifier;
+pub use crate::maintenance::token_keys::token_verifier;
 pub use clock::Clocks;
-pub use environment::{Environment, MeshSockets, Prepared, threads, workers};
+pub use environment::{
+    Environment, MeshSockets, PreparedEnvironment, thread_mode, worker_thread_count,
+};
 pub use gatewayworker::check_workers_address;
 pub use outbox::outbox_settings;
-pub use reload::{Reloads, Source};
+pub use reload::{ConfigSource, Reloader};
 
-use crate::upkeep::data::{Data, names};
-use crate::upkeep::token_keys::PublishedKeys;
-use crate::upkeep::vitals::Vitals;
+use crate::maintenance::persistence::{Persistence, member_names};
+use crate::maintenance::service_status::ServiceStatus;
+use crate::maintenance::token_keys::JwksKeys;
 use self_check::SelfCheck;
-use signals::{Signals, Wish};
-use started::Started;
-use systemd::Service;
+use signals::{SignalRequest, Signals};
+use systemd::SystemdNotifier;
+use task_set::TaskSet;
 
 /// How many connections a draining node closes in a second: few enough that their clients don't all
 /// come back at once.
-const CLOSED_PER_SECOND: u32 = 2_000;
+const CLOSES_PER_SECOND: u32 = 2_000;
 /// Minimum time kept for stopping when a node leaves: the links still send farewells.
 const STOP_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// Exit code of a node that is asked a second time to end.
-const EXIT_AT_ONCE: i32 = 130;
+const EXIT_SECOND_SIGNAL: i32 = 130;
 
 /// Binds, runs a node until a signal or a caller of the API asks it to leave, and drains it. Once more asked
 /// by a signal, it ends at once. SIGHUP loads the configuration again from `source`.
-pub async fn run(config: Config, source: Source) -> anyhow::Result<()> {
+pub async fn run(config: Config, source: ConfigSource) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
-    let service = Arc::new(Service::find(|name| std::env::var_os(name)));
+    let notifier = Arc::new(SystemdNotifier::from_env(|name| std::env::var_os(name)));
     let environment = tokio::select! {
         environment = Environment::prepare(&config) => environment?,
-        () = signals.first_stop() => return Ok(()),
+        () = signals.wait_for_stop() => return Ok(()),
     };
     match environment {
-        Prepared::Plain(environment) => serve(config, environment, source, signals, service).await,
-        Prepared::Tls(environment) => serve(config, environment, source, signals, service).await,
+        PreparedEnvironment::Plain(environment) => {
+            serve(config, environment, source, signals, notifier).await
+        }
+        PreparedEnvironment::Tls(environment) => {
+            serve(config, environment, source, signals, notifier).await
+        }
     }
 }
 
 async fn serve<L: Listener>(
     config: Config,
     environment: Environment<L>,
-    source: Source,
+    source: ConfigSource,
     mut signals: Signals,
-    service: Arc<Service>,
+    notifier: Arc<SystemdNotifier>,
 ) -> anyhow::Result<()> {
-    let within = config.drain_timeout;
+    let time_limit = config.drain_timeout;
     // To hand over matters more.
-    let notice = config.drain_notice.min(within / 2);
-    let mut reloads = Reloads::new(config.clone(), source);
+    let notice_period = config.drain_notice.min(time_limit / 2);
+    let mut reloader = Reloader::new(config.clone(), source);
     let mut node = Node::start(config, environment).await?;
-    tasks::errand("service", service.clone().report(node.vitals()));
-    let departure = node.facts.departure();
+    tasks::spawn_background("service", notifier.clone().run(node.vitals()));
+    let drain_state = node.context.drain_state();
     loop {
-        let wish = tokio::select! {
-            wish = signals.next() => wish,
-            () = departure.asked() => Wish::Leave,
-            error = node.failed() => return Err(error),
-            broken = tasks::broken() => return Err(fault(broken, "this node can't go on")),
+        let request = tokio::select! {
+            request = signals.next() => request,
+            () = drain_state.requested() => SignalRequest::Leave,
+            error = node.wait_for_failure() => return Err(error),
+            failure = tasks::next_exit() => return Err(critical_task_error(failure, "this node can't go on")),
         };
-        match wish {
-            Wish::Leave => break,
-            Wish::Reload => service.reload(reloads.reload(&node)).await,
+        match request {
+            SignalRequest::Leave => break,
+            SignalRequest::Reload => notifier.reload(reloader.reload(&node)).await,
         }
     }
-    tracing::info!(timeout = ?within, ?notice, "node.leaving");
-    tasks::errand("second signal", async move {
-        signals.second_stop().await;
+    tracing::info!(timeout = ?time_limit, notice = ?notice_period, "node.leaving");
+    tasks::spawn_background("second signal", async move {
+        signals.wait_for_second_stop().await;
         tracing::warn!("node.killed_by_second_signal");
-        log::exit(EXIT_AT_ONCE);
+        log::exit(EXIT_SECOND_SIGNAL);
     });
-    service.stopping().await;
-    let left = node.leave(notice, within).await;
+    notifier.stopping().await;
+    let result = node.leave(notice_period, time_limit).await;
     tracing::info!("node.left");
-    left?;
-    tasks::panicked()
-        .map_or(Ok(()), |broken| Err(fault(broken, "this node may have left too early")))
+    result?;
+    tasks::take_panic().map_or(Ok(()), |failure| {
+        Err(critical_task_error(failure, "this node may have left too early"))
+    })
 }
 
 /// Logs that a part has ended which the node needs.
-fn fault(broken: Broken, so: &'static str) -> anyhow::Error {
-    tracing::error!(part = broken.part, panicked = broken.panicked, "node.broken");
-    anyhow::Error::new(broken).context(so)
+fn critical_task_error(failure: TaskExit, consequence: &'static str) -> anyhow::Error {
+    tracing::error!(part = failure.name, panicked = failure.panicked, "node.broken");
+    anyhow::Error::new(failure).context(consequence)
 }
 
 /// A running node.
 pub struct Node<L: Listener = TcpListener> {
-    core: CoreSender,
+    engine: EngineSender,
     gateway: Gateway<L>,
     /// Serves applications of GatewayWorker, if it is on.
     gatewayworker: Option<GatewayWorker>,
@@ -158,16 +165,16 @@ pub struct Node<L: Listener = TcpListener> {
     membership: Option<Membership>,
     peers: Option<Peers>,
     progress: watch::Receiver<Progress>,
-    failures: mpsc::Receiver<anyhow::Error>,
-    status: Arc<ArcSwap<CoreStatus>>,
-    facts: Arc<dyn NodeFacts>,
-    published: Arc<PublishedKeys>,
-    data: Option<Arc<Data>>,
+    fatal_errors: mpsc::Receiver<anyhow::Error>,
+    status: Arc<ArcSwap<StateMachineStatus>>,
+    context: Arc<dyn NodeContext>,
+    jwks: Arc<JwksKeys>,
+    data: Option<Arc<Persistence>>,
     hook_stats: HookStats,
     /// Events that only this node knows.
-    reports: Reports,
+    local_events: LocalEvents,
     self_check: Arc<SelfCheck>,
-    tasks: Started,
+    tasks: TaskSet,
 }
 
 impl<L: Listener> Node<L> {
@@ -178,111 +185,113 @@ impl<L: Listener> Node<L> {
     }
 
     /// The facts about this node that the API tells.
-    pub fn facts(&self) -> Arc<dyn NodeFacts> {
-        self.facts.clone()
+    pub fn context(&self) -> Arc<dyn NodeContext> {
+        self.context.clone()
     }
 
     /// The slots that this node owns, in order. The list may be 0.2 s old.
-    pub fn owned(&self) -> Vec<SlotRange> {
-        self.status.load().owned.to_vec()
+    pub fn owned_slots(&self) -> Vec<SlotRange> {
+        self.status.load().owned_ranges.to_vec()
     }
 
     /// Waits for an error after which this node can't go on.
-    pub async fn failed(&mut self) -> anyhow::Error {
-        match self.failures.recv().await {
+    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
+        match self.fatal_errors.recv().await {
             Some(error) => error,
             None => anyhow::anyhow!("the node's tasks ended"),
         }
     }
 
-    fn vitals(&self) -> Vitals {
-        Vitals {
-            facts: self.facts(),
+    fn vitals(&self) -> ServiceStatus {
+        ServiceStatus {
+            context: self.context(),
             snapshots: self.membership.as_ref().map(Membership::snapshots),
             engine: self.status.clone(),
         }
     }
 
     /// Announces that this node leaves, hands its slots over, closes connections, and stops. This
-    /// takes at most `within`, or `STOP_TIMEOUT_MIN` if that is longer. Fails if no other node has all of its data, and its
+    /// takes at most `time_limit`, or `STOP_TIMEOUT_MIN` if that is longer. Fails if no other node has all of its data, and its
     /// disk doesn't, either.
-    pub async fn drain(mut self, within: Duration) -> Result<(), DataDirError> {
-        let deadline = Instant::now() + within;
-        let left = || deadline.saturating_duration_since(Instant::now());
-        let departure = self.facts.departure();
-        departure.reach(DepartureStage::Closing);
+    pub async fn drain(mut self, time_limit: Duration) -> Result<(), DataDirError> {
+        let deadline = Instant::now() + time_limit;
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let drain_state = self.context.drain_state();
+        drain_state.advance_to(DrainStage::Closing);
         self.ports.announce_leaving();
-        let members = self.membership.as_ref().map(|it| names(&it.snapshots().borrow()));
+        let members = self.membership.as_ref().map(|it| member_names(&it.snapshots().borrow()));
         if let Some(membership) = &self.membership {
             membership.set_state(MemberState::Leaving);
         }
         // A quarter of the time is kept for closing connections.
-        let handed_over = timeout(within * 3 / 4, self.hand_over()).await.is_ok();
+        let handed_over = timeout(time_limit * 3 / 4, self.hand_over()).await.is_ok();
         let owned = self.status.load().slots_owned;
         if !handed_over {
             tracing::warn!(slots_owned = owned, "drain.timed_out");
         }
         // A node without others has nobody to hand over to, and its status may be older than the end of that.
-        let slots_left = if handed_over && self.has_others() { 0 } else { owned };
-        self.close_connections(left().saturating_sub(STOP_TIMEOUT_MIN)).await;
+        let slots_left = if handed_over && self.has_active_peers() { 0 } else { owned };
+        self.close_connections(remaining().saturating_sub(STOP_TIMEOUT_MIN)).await;
         let connections_left = self.gateway.connections() as u64;
-        departure.reach(DepartureStage::Closed);
-        departure.calls_answered().await;
-        let kept = match &self.data {
+        drain_state.advance_to(DrainStage::Closed);
+        drain_state.calls_completed().await;
+        let persist_result = match &self.data {
             Some(data) => {
-                let others_have_it = handed_over && self.has_others();
-                let kept = data.stop(members.unwrap_or_default(), others_have_it);
+                let is_replicated = handed_over && self.has_active_peers();
+                let persist_result = data.stop(members.unwrap_or_default(), is_replicated);
                 // A disk that hangs may keep only that node from leaving whose data nobody else has.
-                match others_have_it {
-                    true => timeout(left().max(STOP_TIMEOUT_MIN), kept).await.unwrap_or(Ok(())),
-                    false => kept.await,
+                match is_replicated {
+                    true => timeout(remaining().max(STOP_TIMEOUT_MIN), persist_result)
+                        .await
+                        .unwrap_or(Ok(())),
+                    false => persist_result.await,
                 }
             }
             None => Ok(()),
         };
-        self.stop(left().max(STOP_TIMEOUT_MIN)).await;
-        departure.reach(DepartureStage::Left(Remains { slots_left, connections_left }));
-        let _told = timeout(STOP_TIMEOUT_MIN, departure.callers_told()).await;
-        kept
+        self.stop(remaining().max(STOP_TIMEOUT_MIN)).await;
+        drain_state.advance_to(DrainStage::Left(DrainOutcome { slots_left, connections_left }));
+        let _notified = timeout(STOP_TIMEOUT_MIN, drain_state.requesters_notified()).await;
+        persist_result
     }
 
     async fn hand_over(&mut self) {
         // Sending fails only if the engine has ended, and then this node owns nothing.
-        let _ended = self.core.push(Event::Leave).await;
-        let _ended = self.progress.wait_for(|progress| progress.drained).await;
+        let _stopped = self.engine.push(Event::Leave).await;
+        let _stopped = self.progress.wait_for(|progress| progress.drained).await;
     }
 
-    async fn close_connections(&self, within: Duration) {
+    async fn close_connections(&self, time_limit: Duration) {
         let clients = u32::try_from(self.gateway.clients()).unwrap_or(u32::MAX);
-        let pace = Duration::from_secs(1) * clients / CLOSED_PER_SECOND;
-        let departure = self.facts.departure();
+        let close_period = Duration::from_secs(1) * clients / CLOSES_PER_SECOND;
+        let drain_state = self.context.drain_state();
         let closed = async {
-            let pace = pace.min(within * 3 / 4);
-            let of_php = async {
+            let close_period = close_period.min(time_limit * 3 / 4);
+            let drain_gatewayworker = async {
                 if let Some(gatewayworker) = &self.gatewayworker {
-                    gatewayworker.drain(pace).await;
+                    gatewayworker.drain(close_period).await;
                 }
             };
-            let of_processes = async {
+            let drain_ports = async {
                 self.ports.drain().await;
                 if self.ports.protocols().next().is_some() {
                     // Their last messages must reach the other nodes before the links end.
-                    self.bus.settle().await;
+                    self.bus.sync().await;
                 }
             };
-            tokio::join!(self.gateway.drain(pace), of_php, of_processes);
-            departure.calls_answered().await;
+            tokio::join!(self.gateway.drain(close_period), drain_gatewayworker, drain_ports);
+            drain_state.calls_completed().await;
         };
-        if timeout(within, closed).await.is_err() {
+        if timeout(time_limit, closed).await.is_err() {
             tracing::warn!(connections = self.gateway.connections(), "drain.connections_left");
         }
     }
 
-    /// Stops without handing anything over, and waits no longer than `within` for the parts to end.
-    pub async fn stop(self, within: Duration) {
+    /// Stops without handing anything over, and waits no longer than `time_limit` for the parts to end.
+    pub async fn stop(self, time_limit: Duration) {
         let Self { gateway, ports, membership, peers, tasks, .. } = self;
         ports.stop();
-        let ended = async {
+        let stopped = async {
             gateway.stop().await;
             if let Some(membership) = membership {
                 membership.shutdown().await;
@@ -291,14 +300,14 @@ impl<L: Listener> Node<L> {
                 peers.close().await;
             }
         };
-        if timeout(within, ended).await.is_err() {
+        if timeout(time_limit, stopped).await.is_err() {
             tracing::debug!("node.stopped_late");
         }
-        tasks.end();
+        tasks.abort_all();
     }
 }
 
 /// The error with which this process ends: the reason, and what it means for the node.
-fn fatal(reason: impl std::fmt::Display) -> anyhow::Result<()> {
+fn cluster_refusal_error(reason: impl std::fmt::Display) -> anyhow::Result<()> {
     Err(anyhow::anyhow!("{reason}")).context("this node can't be part of the cluster")
 }

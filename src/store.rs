@@ -19,33 +19,35 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::task::coop;
 
-use crate::delivery::event::{Ask, Event, Reply, Request, RequestId, ShardId};
-use crate::mailbox::{CoreSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver, SharedCore};
+use crate::delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
+use crate::mailbox::{
+    EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver, SharedStateMachine,
+};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Slot;
-use crate::protocol::peer::{Body, Query};
+use crate::protocol::peer::{OperationBody, Query};
 use crate::protocol::time::Millis;
 use crate::protocol::value::{
-    StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueAnswer, ValueKey, ValueLimit, ValueQuery,
-    ValueReply, ValueRequest, ValueState, ValueStep,
+    StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueKey, ValueLimitError, ValueQuery,
+    ValueReply, ValueRequest, ValueResponse, ValueState, ValueStep,
 };
 use crate::tasks::lock;
 pub use keys::{ClearError, KeyPage};
 pub use outage::Outage;
 
 /// Requests that may wait for replies.
-const WAITING_MAX: usize = 65_536;
-const _: () = assert!(WAITING_MAX <= SHARD_MAILBOX_LEN, "their replies have room");
+const PENDING_MAX: usize = 65_536;
+const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "their replies have room");
 /// How many replies are taken out of the mailbox at once.
-const REPLIES_AT_ONCE: usize = 256;
+const REPLY_BATCH_SIZE: usize = 256;
 
-/// Why a request has no result. Nothing was changed, except after [`StoreError::Unknown`].
+/// Why a request has no result. Nothing was changed, except after [`StoreError::OutcomeUnknown`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum StoreError {
     /// The request is over a limit.
     #[error(transparent)]
-    Limit(#[from] ValueLimit),
+    Limit(#[from] ValueLimitError),
     /// The values that a transaction writes or tells are over the limit.
     #[error("the values of one transaction may have {TRANSACTION_BYTES_MAX} bytes together")]
     TooLarge,
@@ -69,7 +71,7 @@ pub enum StoreError {
     ReadTimeout,
     /// No owner has answered a change within some seconds, or it doesn't know the outcome.
     #[error("the cluster didn't answer in time; a change may have been made or not")]
-    Unknown,
+    OutcomeUnknown,
 }
 
 impl StoreError {
@@ -78,15 +80,15 @@ impl StoreError {
         !matches!(self, Self::Limit(_) | Self::TooLarge)
     }
 
-    /// The error for a code of the cores. `otherwise` stands for all codes that don't say whether the request ran.
-    fn of(code: ErrorCode, otherwise: Self) -> Self {
+    /// The error for a code of the cores. `fallback` stands for all codes that don't say whether the request ran.
+    fn from_code(code: ErrorCode, fallback: Self) -> Self {
         match code {
             ErrorCode::LimitExceeded => Self::TooLarge,
             ErrorCode::TooManyRequests => Self::Busy,
             ErrorCode::NoMemory => Self::NoMemory,
             ErrorCode::NoDisk => Self::NoDisk,
             ErrorCode::NoReplica => Self::NoReplica,
-            _ => otherwise,
+            _ => fallback,
         }
     }
 }
@@ -96,38 +98,38 @@ pub type StepOutcomes = Option<SmallVec<[StepOutcome; 1]>>;
 
 /// See the module. Clones share everything.
 #[derive(Clone, Debug)]
-pub struct Store(Arc<StoreRequests>);
+pub struct Store(Arc<Inner>);
 
 #[derive(Debug)]
-struct StoreRequests {
-    cores: CoreSender,
-    own: Option<OwnValues>,
+struct Inner {
+    engine: EngineSender,
+    local: Option<LocalReader>,
     outage: Arc<Outage>,
     shard: ShardId,
     slots: u16,
     /// Requests to the cores name a channel. For values it doesn't matter which.
-    no_channel: Channel,
-    waiting: Mutex<AwaitedReplies>,
+    placeholder_channel: Channel,
+    pending: Mutex<PendingReplies>,
 }
 
 /// The values that this node owns. Most reads of them need no request.
 #[derive(Debug)]
-pub struct OwnValues {
+pub struct LocalReader {
     /// The cores that hold them.
-    pub cores: SharedCore,
+    pub state_machine: SharedStateMachine,
     /// The clock of the cores.
     pub clock: fn() -> Millis,
 }
 
-impl OwnValues {
+impl LocalReader {
     fn read(&self, key: &ValueKey) -> Option<ValueState> {
-        self.cores.try_lock().ok()?.value(key, (self.clock)())
+        self.state_machine.try_lock().ok()?.try_read_value(key, (self.clock)())
     }
 }
 
 #[derive(Debug, Default)]
-struct AwaitedReplies {
-    last: u64,
+struct PendingReplies {
+    last_number: u64,
     by_number: HashMap<u64, oneshot::Sender<Reply>>,
 }
 
@@ -135,14 +137,14 @@ impl Store {
     /// The store of a cluster with so many `slots`. It asks in the name of `shard`, whose mailbox goes to
     /// [`Store::read_replies`].
     pub fn new(
-        cores: CoreSender,
-        own: Option<OwnValues>,
+        engine: EngineSender,
+        local: Option<LocalReader>,
         outage: Arc<Outage>,
         shard: ShardId,
         slots: u16,
     ) -> Self {
-        let (no_channel, waiting) = (Channel::of_anonymous(), Mutex::default());
-        Self(Arc::new(StoreRequests { cores, own, outage, shard, slots, no_channel, waiting }))
+        let (placeholder_channel, pending) = (Channel::anonymous(), Mutex::default());
+        Self(Arc::new(Inner { engine, local, outage, shard, slots, placeholder_channel, pending }))
     }
 
     /// The slot of a key. A transaction has keys of one slot.
@@ -151,95 +153,99 @@ impl Store {
     }
 
     /// Reads a key. The result has all changes that were answered before, at any node.
-    pub fn read(&self, key: ValueKey) -> StoreResult<ValueState> {
-        if let Some(state) = self.0.own.as_ref().and_then(|own| own.read(&key)) {
-            return StoreResult(Stage::Known(Some(Ok(state))));
+    pub fn read(&self, key: ValueKey) -> StoreFuture<ValueState> {
+        if let Some(state) = self.0.local.as_ref().and_then(|local| local.read(&key)) {
+            return StoreFuture(FutureState::Ready(Some(Ok(state))));
         }
-        self.ask_for(key)
+        self.query_key(key)
     }
 
-    /// Reads a key. If the read `before` is of the same slot, this one doesn't overtake it.
-    pub fn read_behind(
+    /// Reads a key. If the read `previous` is of the same slot, this one doesn't overtake it.
+    pub fn read_after(
         &self,
-        before: Option<&StoreResult<ValueState>>,
+        previous: Option<&StoreFuture<ValueState>>,
         key: ValueKey,
-    ) -> StoreResult<ValueState> {
-        match before {
-            Some(StoreResult(Stage::Asked(..))) => self.ask_for(key),
+    ) -> StoreFuture<ValueState> {
+        match previous {
+            Some(StoreFuture(FutureState::Pending(..))) => self.query_key(key),
             _ => self.read(key),
         }
     }
 
-    fn ask_for(&self, key: ValueKey) -> StoreResult<ValueState> {
-        self.ask(ValueQuery::Read(key), |reply| match reply {
-            Reply::Value(ValueAnswer::State(state)) => Some(state),
+    fn query_key(&self, key: ValueKey) -> StoreFuture<ValueState> {
+        self.query(ValueQuery::Read(key), |reply| match reply {
+            Reply::Value(ValueResponse::State(state)) => Some(state),
             _ => None,
         })
     }
 
     /// Runs a transaction. It is answered when enough nodes hold what it has changed.
-    pub fn run(&self, transaction: Transaction) -> StoreResult<StepOutcomes> {
-        self.change(ValueRequest::Run(transaction), |reply| match reply {
-            Reply::Values(ValueReply::Ran(outcomes)) => Some(Some(outcomes)),
-            Reply::Values(ValueReply::Outdated) => Some(None),
+    pub fn run(&self, transaction: Transaction) -> StoreFuture<StepOutcomes> {
+        self.write(ValueRequest::Run(transaction), |reply| match reply {
+            Reply::Values(ValueReply::Executed(outcomes)) => Some(Some(outcomes)),
+            Reply::Values(ValueReply::Conflict) => Some(None),
             _ => None,
         })
     }
 
     /// Runs a transaction of one step.
-    pub fn step(&self, step: ValueStep) -> StoreResult<StepOutcome> {
-        self.change(ValueRequest::Run(step.into()), |reply| match reply {
-            Reply::Values(ValueReply::Ran(mut outcomes)) => outcomes.pop(),
+    pub fn run_step(&self, step: ValueStep) -> StoreFuture<StepOutcome> {
+        self.write(ValueRequest::Run(step.into()), |reply| match reply {
+            Reply::Values(ValueReply::Executed(mut outcomes)) => outcomes.pop(),
             _ => None,
         })
     }
 
     /// Completes requests until the mailbox has no sender left. Only one task runs this.
     pub async fn read_replies(self, mut mailbox: ShardReceiver) {
-        let mut messages = Vec::with_capacity(REPLIES_AT_ONCE);
-        while mailbox.recv_many(&mut messages, REPLIES_AT_ONCE).await > 0 {
-            let mut waiting = lock(&self.0.waiting);
+        let mut messages = Vec::with_capacity(REPLY_BATCH_SIZE);
+        while mailbox.recv_many(&mut messages, REPLY_BATCH_SIZE).await > 0 {
+            let mut pending = lock(&self.0.pending);
             for message in messages.drain(..) {
                 if let ShardMessage::Reply { number, reply } = message
-                    && let Some(caller) = waiting.by_number.remove(&number)
+                    && let Some(caller) = pending.by_number.remove(&number)
                 {
                     // The caller may have given up in the meantime.
-                    let _gone = caller.send(reply);
+                    let _ignored = caller.send(reply);
                 }
             }
         }
-        lock(&self.0.waiting).by_number.clear();
+        lock(&self.0.pending).by_number.clear();
     }
 
-    fn ask<T>(&self, query: ValueQuery, read: fn(Reply) -> Option<T>) -> StoreResult<T> {
-        StoreResult::of(self.send(Ask::Read(Query::Values(query))), read, StoreError::ReadTimeout)
+    fn query<T>(&self, query: ValueQuery, extract: fn(Reply) -> Option<T>) -> StoreFuture<T> {
+        StoreFuture::new(
+            self.send(RequestKind::Read(Query::Values(query))),
+            extract,
+            StoreError::ReadTimeout,
+        )
     }
 
-    fn change<T>(&self, request: ValueRequest, read: fn(Reply) -> Option<T>) -> StoreResult<T> {
+    fn write<T>(&self, request: ValueRequest, extract: fn(Reply) -> Option<T>) -> StoreFuture<T> {
         let checked = request.check().and_then(|()| request.slot(self.0.slots));
         let reply = checked
             .map_err(StoreError::from)
-            .and_then(|_| self.send(Ask::Operation(Body::Values(request.into()))));
-        StoreResult::of(reply, read, StoreError::Unknown)
+            .and_then(|_| self.send(RequestKind::Operation(OperationBody::Values(request.into()))));
+        StoreFuture::new(reply, extract, StoreError::OutcomeUnknown)
     }
 
     /// The cores answer each request within some seconds, so there is no timer here.
-    fn send(&self, ask: Ask) -> Result<oneshot::Receiver<Reply>, StoreError> {
-        let StoreRequests { cores, outage, shard, no_channel, waiting, .. } = &*self.0;
-        if outage.is_long() {
+    fn send(&self, kind: RequestKind) -> Result<oneshot::Receiver<Reply>, StoreError> {
+        let Inner { engine, outage, shard, placeholder_channel, pending, .. } = &*self.0;
+        if outage.is_prolonged() {
             return Err(StoreError::NotServing);
         }
         let (caller, reply) = oneshot::channel();
-        let mut waiting = lock(waiting);
-        if waiting.by_number.len() >= WAITING_MAX {
+        let mut pending = lock(pending);
+        if pending.by_number.len() >= PENDING_MAX {
             return Err(StoreError::Busy);
         }
-        waiting.last += 1;
-        let id = RequestId { shard: *shard, number: waiting.last };
-        let (channel, options) = (no_channel.clone(), ChannelOptions::default());
-        let event = Event::Request(Request { id, channel, options, ask });
-        cores.try_push(event).map_err(|_| StoreError::Busy)?;
-        waiting.by_number.insert(id.number, caller);
+        pending.last_number += 1;
+        let id = RequestId { shard: *shard, number: pending.last_number };
+        let (channel, options) = (placeholder_channel.clone(), ChannelOptions::default());
+        let event = Event::Request(Request { id, channel, options, kind });
+        engine.try_push(event).map_err(|_| StoreError::Busy)?;
+        pending.by_number.insert(id.number, caller);
         Ok(reply)
     }
 }
@@ -247,47 +253,49 @@ impl Store {
 /// The result of a request that is on its way. Dropping it doesn't take the request back.
 #[derive(Debug)]
 #[must_use = "the request is made anyway, and its error would be lost"]
-pub struct StoreResult<T>(Stage<T>);
+pub struct StoreFuture<T>(FutureState<T>);
 
 #[derive(Debug)]
-enum Stage<T> {
+enum FutureState<T> {
     /// `None` once it is taken.
-    Known(Option<Result<T, StoreError>>),
+    Ready(Option<Result<T, StoreError>>),
     /// The error is the result if no usable reply comes.
-    Asked(oneshot::Receiver<Reply>, fn(Reply) -> Option<T>, StoreError),
+    Pending(oneshot::Receiver<Reply>, fn(Reply) -> Option<T>, StoreError),
 }
 
-impl<T> StoreResult<T> {
-    fn of(
+impl<T> StoreFuture<T> {
+    fn new(
         sent: Result<oneshot::Receiver<Reply>, StoreError>,
-        read: fn(Reply) -> Option<T>,
-        unanswered: StoreError,
+        extract: fn(Reply) -> Option<T>,
+        fallback_error: StoreError,
     ) -> Self {
         Self(match sent {
-            Ok(reply) => Stage::Asked(reply, read, unanswered),
-            Err(error) => Stage::Known(Some(Err(error))),
+            Ok(reply) => FutureState::Pending(reply, extract, fallback_error),
+            Err(error) => FutureState::Ready(Some(Err(error))),
         })
     }
 }
 
 /// It never pins its result.
-impl<T> Unpin for StoreResult<T> {}
+impl<T> Unpin for StoreFuture<T> {}
 
-impl<T> Future for StoreResult<T> {
+impl<T> Future for StoreFuture<T> {
     type Output = Result<T, StoreError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match &mut self.0 {
-            Stage::Known(result) => {
+            FutureState::Ready(result) => {
                 // A task that never has to wait still lets the others of its thread have their turns.
                 ready!(coop::poll_proceed(context)).made_progress();
-                result.take().unwrap_or(Err(StoreError::Unknown))
+                result.take().unwrap_or(Err(StoreError::OutcomeUnknown))
             }
-            Stage::Asked(reply, read, unanswered) => match ready!(Pin::new(reply).poll(context)) {
-                Ok(Reply::Failed(code)) => Err(StoreError::of(code, *unanswered)),
-                Ok(reply) => read(reply).ok_or(*unanswered),
-                Err(_) => Err(*unanswered),
-            },
+            FutureState::Pending(reply, extract, fallback_error) => {
+                match ready!(Pin::new(reply).poll(context)) {
+                    Ok(Reply::Failed(code)) => Err(StoreError::from_code(code, *fallback_error)),
+                    Ok(reply) => extract(reply).ok_or(*fallback_error),
+                    Err(_) => Err(*fallback_error),
+                }
+            }
         })
     }
 }

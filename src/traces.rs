@@ -3,7 +3,7 @@
 //!
 //! The context travels as a tag of the message, `traceparent`, which nodes of every version carry. So frames need no
 //! field for it, all other messages cost nothing, and subscribers can go on with the trace.
-mod way;
+mod event_spans;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,37 +27,37 @@ const SPANS_MAX: usize = 4_096;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TraceContext {
     /// The trace.
-    pub trace: u128,
+    pub trace_id: u128,
     /// The span.
-    pub span: u64,
+    pub span_id: u64,
     /// Whether its sender records the trace. If not, nobody should.
-    pub recorded: bool,
+    pub sampled: bool,
 }
 
 impl TraceContext {
     /// Reads the value of a header or a tag. `None` if it is malformed.
-    pub fn read(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let mut fields = text.split('-');
         let mut hex = |len: usize| {
             let is_hex = |byte: u8| byte.is_ascii_digit() || matches!(byte, b'a'..=b'f');
             let field = fields.next()?;
             (field.len() == len && field.bytes().all(is_hex)).then_some(field)
         };
-        let (version, trace, span, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
         // Later versions may have more fields behind these.
         if version == "ff" || (version == "00" && fields.next().is_some()) {
             return None;
         }
-        let trace = u128::from_str_radix(trace, 16).ok().filter(|trace| *trace != 0)?;
-        let span = u64::from_str_radix(span, 16).ok().filter(|span| *span != 0)?;
-        let recorded = u8::from_str_radix(flags, 16).ok()? & 1 == 1;
-        Some(Self { trace, span, recorded })
+        let trace_id = u128::from_str_radix(trace_id, 16).ok().filter(|trace_id| *trace_id != 0)?;
+        let span_id = u64::from_str_radix(span_id, 16).ok().filter(|span_id| *span_id != 0)?;
+        let sampled = u8::from_str_radix(flags, 16).ok()? & 1 == 1;
+        Some(Self { trace_id, span_id, sampled })
     }
 }
 
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "00-{:032x}-{:016x}-{:02x}", self.trace, self.span, u8::from(self.recorded))
+        write!(f, "00-{:032x}-{:016x}-{:02x}", self.trace_id, self.span_id, u8::from(self.sampled))
     }
 }
 
@@ -70,9 +70,9 @@ orbweb_cores::named_enum! {
         /// From a client or the server API until it is acknowledged.
         Publish: "publish",
         /// The owner gives it its place and sends it on.
-        Own: "own",
+        Owner: "own",
         /// Another node takes its copy.
-        Copy: "copy",
+        Replicate: "copy",
         /// A node hands it to its subscribers.
         Deliver: "deliver",
     }
@@ -84,40 +84,40 @@ pub struct TraceSpan {
     /// Its place.
     pub context: TraceContext,
     /// The span that it belongs to, in the same trace; 0 = none.
-    pub parent: u64,
+    pub parent_id: u64,
     /// The part of the way.
-    pub part: SpanKind,
+    pub kind: SpanKind,
     /// The channel.
     pub channel: Channel,
     /// When the part began.
-    pub begun_us: u64,
+    pub start_us: u64,
     /// When it ended.
-    pub ended_us: u64,
+    pub end_us: u64,
     /// Whether it failed.
     pub failed: bool,
 }
 
 /// Begins spans. By default it is off, and none ever begins.
 #[derive(Clone, Debug, Default)]
-pub struct Tracer(Option<Arc<Active>>);
+pub struct Tracer(Option<Arc<TracerState>>);
 
 #[derive(Debug)]
-struct Active {
+struct TracerState {
     me: Incarnation,
     slots: u16,
-    one_in: u32,
-    wall: WallClock,
+    sample_one_in: u32,
+    wall_clock: WallClock,
     spans: mpsc::Sender<TraceSpan>,
-    lost: Lost,
+    lost: LostSpans,
 }
 
 /// How many spans no collector has taken.
-pub type Lost = Arc<AtomicU64>;
+pub type LostSpans = Arc<AtomicU64>;
 
 /// A span that hasn't ended.
 #[derive(Debug)]
 pub struct OpenSpan {
-    to: Arc<Active>,
+    tracer: Arc<TracerState>,
     span: TraceSpan,
 }
 
@@ -125,72 +125,84 @@ impl Tracer {
     /// A tracer, and the spans for the collector. It follows one in so many publications, and those whose publishers ask
     /// for it; 0 = only these.
     pub fn new(
-        one_in: u32,
+        sample_one_in: u32,
         (me, slots): (Incarnation, u16),
-        wall: WallClock,
+        wall_clock: WallClock,
     ) -> (Self, mpsc::Receiver<TraceSpan>) {
-        let (spans, to_collector) = mpsc::channel(SPANS_MAX);
+        let (spans, receiver) = mpsc::channel(SPANS_MAX);
         (
-            Self(Some(Arc::new(Active { me, slots, one_in, wall, spans, lost: Lost::default() }))),
-            to_collector,
+            Self(Some(Arc::new(TracerState {
+                me,
+                slots,
+                sample_one_in,
+                wall_clock,
+                spans,
+                lost: LostSpans::default(),
+            }))),
+            receiver,
         )
     }
 
     /// Counts the spans that no collector has taken; `None` if there is no collector.
-    pub fn lost(&self) -> Option<Lost> {
-        self.0.as_ref().map(|active| active.lost.clone())
+    pub fn lost(&self) -> Option<LostSpans> {
+        self.0.as_ref().map(|state| state.lost.clone())
     }
 
     /// Whether any publication is followed.
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Begins to follow a publication, if its publisher has `asked` for that or if it is the turn of one. Never follows
+    /// Begins to follow a publication, if its publisher has `incoming` for that or if it is the turn of one. Never follows
     /// one whose publisher doesn't record its trace.
-    pub fn publish(&self, asked: Option<TraceContext>, channel: &Channel) -> Option<Box<OpenSpan>> {
-        let active = self.0.as_ref()?;
-        let chosen = || active.one_in > 0 && rand::random_range(0..active.one_in) == 0;
-        let (trace, parent) = match asked {
-            Some(TraceContext { trace, span, recorded: true }) => (trace, span),
+    pub fn start_publish_span(
+        &self,
+        incoming: Option<TraceContext>,
+        channel: &Channel,
+    ) -> Option<Box<OpenSpan>> {
+        let state = self.0.as_ref()?;
+        let is_sampled =
+            || state.sample_one_in > 0 && rand::random_range(0..state.sample_one_in) == 0;
+        let (trace_id, parent_id) = match incoming {
+            Some(TraceContext { trace_id, span_id, sampled: true }) => (trace_id, span_id),
             Some(_) => return None,
-            None if chosen() => (rand::random_range(1..=u128::MAX), 0),
+            None if is_sampled() => (rand::random_range(1..=u128::MAX), 0),
             None => return None,
         };
-        Some(active.open((trace, parent), SpanKind::Publish, channel))
+        Some(state.start_span((trace_id, parent_id), SpanKind::Publish, channel))
     }
 
     /// Begins the span for a part of a message's way, if the message is followed.
-    pub fn follow(
+    pub fn start_child_span(
         &self,
         message: &Message,
-        part: SpanKind,
+        kind: SpanKind,
         channel: &Channel,
     ) -> Option<Box<OpenSpan>> {
-        let active = self.0.as_ref()?;
-        let context = TraceContext::read(message.tags.get(TRACEPARENT)?)?;
-        let (trace, span) = context.recorded.then_some((context.trace, context.span))?;
-        Some(active.open((trace, span), part, channel))
+        let state = self.0.as_ref()?;
+        let context = TraceContext::parse(message.tags.get(TRACEPARENT)?)?;
+        let (trace_id, span_id) = context.sampled.then_some((context.trace_id, context.span_id))?;
+        Some(state.start_span((trace_id, span_id), kind, channel))
     }
 }
 
-impl Active {
-    fn open(
+impl TracerState {
+    fn start_span(
         self: &Arc<Self>,
-        (trace, parent): (u128, u64),
-        part: SpanKind,
+        (trace_id, parent_id): (u128, u64),
+        kind: SpanKind,
         channel: &Channel,
     ) -> Box<OpenSpan> {
         let context =
-            TraceContext { trace, span: rand::random_range(1..=u64::MAX), recorded: true };
-        let (begun_us, channel) = (self.now_us(), channel.clone());
+            TraceContext { trace_id, span_id: rand::random_range(1..=u64::MAX), sampled: true };
+        let (start_us, channel) = (self.now_us(), channel.clone());
         let span =
-            TraceSpan { context, parent, part, channel, begun_us, ended_us: 0, failed: false };
-        Box::new(OpenSpan { to: self.clone(), span })
+            TraceSpan { context, parent_id, kind, channel, start_us, end_us: 0, failed: false };
+        Box::new(OpenSpan { tracer: self.clone(), span })
     }
 
     fn now_us(&self) -> u64 {
-        u64::try_from((self.wall)().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from((self.wall_clock)().as_micros()).unwrap_or(u64::MAX)
     }
 }
 
@@ -201,7 +213,7 @@ impl OpenSpan {
     }
 
     /// Has all nodes follow this message, unless its tags leave no room for that.
-    pub fn mark(&self, message: &mut Arc<Message>) {
+    pub fn inject(&self, message: &mut Arc<Message>) {
         let bytes = |(name, value): (&String, &String)| name.len() + value.len() + 10;
         if message.tags.iter().map(bytes).sum::<usize>() + TAG_BYTES <= TAG_BYTES_MAX {
             let tags = &mut Arc::make_mut(message).tags;
@@ -211,10 +223,10 @@ impl OpenSpan {
 
     /// Ends the span now.
     pub fn end(mut self, failed: bool) {
-        (self.span.ended_us, self.span.failed) = (self.to.now_us(), failed);
+        (self.span.end_us, self.span.failed) = (self.tracer.now_us(), failed);
         // Without room, the collector is too slow or gone, which the log tells.
-        if self.to.spans.try_send(self.span).is_err() {
-            self.to.lost.fetch_add(1, Ordering::Relaxed);
+        if self.tracer.spans.try_send(self.span).is_err() {
+            self.tracer.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -222,76 +234,86 @@ impl OpenSpan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::time::wall;
+    use crate::protocol::time::wall_time;
 
-    const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    const EXAMPLE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     fn channel() -> Channel {
         Channel::parse("chat:a").expect("a name")
     }
 
     #[test]
-    fn contexts_are_read_as_w3c_writes_them() {
-        let context = TraceContext::read(TEXT).expect("its own example");
-        assert_eq!(context.to_string(), TEXT);
-        let later = format!("cc{}-more", &TEXT[2..]);
-        assert_eq!(TraceContext::read(&later), Some(context), "a later version");
-        let not_recorded = TEXT.replace("-01", "-00");
-        let read = TraceContext::read(&not_recorded).expect("not recorded, and sound");
-        assert_eq!(read, TraceContext { recorded: false, ..context });
-        assert_eq!(read.to_string(), not_recorded);
+    fn contexts_are_parsed_in_the_w3c_format() {
+        let context = TraceContext::parse(EXAMPLE).expect("its own example");
+        assert_eq!(context.to_string(), EXAMPLE);
+        let newer_version = format!("cc{}-more", &EXAMPLE[2..]);
+        assert_eq!(TraceContext::parse(&newer_version), Some(context), "a later version");
+        let unsampled = EXAMPLE.replace("-01", "-00");
+        let parsed = TraceContext::parse(&unsampled).expect("not recorded, and sound");
+        assert_eq!(parsed, TraceContext { sampled: false, ..context });
+        assert_eq!(parsed.to_string(), unsampled);
         let (long, zero) =
-            (format!("{TEXT}-more"), TEXT.replace("b7ad6b7169203331", "0000000000000000"));
-        for wrong in ["", "00", &TEXT.to_uppercase(), &TEXT[1..], &long, &zero] {
-            assert_eq!(TraceContext::read(wrong), None, "{wrong}");
+            (format!("{EXAMPLE}-more"), EXAMPLE.replace("b7ad6b7169203331", "0000000000000000"));
+        for invalid in ["", "00", &EXAMPLE.to_uppercase(), &EXAMPLE[1..], &long, &zero] {
+            assert_eq!(TraceContext::parse(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn a_followed_message_gives_spans_below_that_of_its_publication() {
-        let (tracer, mut spans) = Tracer::new(1, (Incarnation(1), 64), wall);
-        let publish =
-            tracer.publish(TraceContext::read(TEXT), &channel()).expect("it was asked for");
+    fn a_traced_message_yields_children_of_its_publish_span() {
+        let (tracer, mut spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
+        let publish = tracer
+            .start_publish_span(TraceContext::parse(EXAMPLE), &channel())
+            .expect("it was asked for");
         let mut message = Arc::new(Message::default());
         assert!(
-            tracer.follow(&message, SpanKind::Copy, &channel()).is_none(),
+            tracer.start_child_span(&message, SpanKind::Replicate, &channel()).is_none(),
             "nobody has marked it"
         );
-        publish.mark(&mut message);
-        tracer.follow(&message, SpanKind::Copy, &channel()).expect("it is marked").end(false);
+        publish.inject(&mut message);
+        tracer
+            .start_child_span(&message, SpanKind::Replicate, &channel())
+            .expect("it is marked")
+            .end(false);
         publish.end(true);
-        let (copy, publish) = (spans.try_recv().expect("first"), spans.try_recv().expect("second"));
-        assert_eq!((copy.part, copy.parent), (SpanKind::Copy, publish.context.span));
-        assert_eq!((publish.parent, publish.failed), (0xb7ad6b7169203331, true));
-        assert_eq!(copy.context.trace, publish.context.trace);
+        let (replicate, publish) =
+            (spans.try_recv().expect("first"), spans.try_recv().expect("second"));
+        assert_eq!(
+            (replicate.kind, replicate.parent_id),
+            (SpanKind::Replicate, publish.context.span_id)
+        );
+        assert_eq!((publish.parent_id, publish.failed), (0xb7ad6b7169203331, true));
+        assert_eq!(replicate.context.trace_id, publish.context.trace_id);
     }
 
     #[test]
-    fn nobody_follows_a_publication_whose_publisher_does_not_record_it() {
-        let (tracer, _spans) = Tracer::new(1, (Incarnation(1), 64), wall);
-        let not_recorded = TEXT.replace("-01", "-00");
-        assert!(tracer.publish(TraceContext::read(&not_recorded), &channel()).is_none());
-        let tags = [(TRACEPARENT.to_owned(), not_recorded)].into();
+    fn a_publication_with_an_unsampled_context_is_not_traced() {
+        let (tracer, _spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
+        let unsampled = EXAMPLE.replace("-01", "-00");
+        assert!(tracer.start_publish_span(TraceContext::parse(&unsampled), &channel()).is_none());
+        let tags = [(TRACEPARENT.to_owned(), unsampled)].into();
         let message = Message { tags, ..Message::default() };
-        assert!(tracer.follow(&message, SpanKind::Own, &channel()).is_none());
+        assert!(tracer.start_child_span(&message, SpanKind::Owner, &channel()).is_none());
     }
 
     #[test]
-    fn a_message_full_of_tags_is_left_as_it_is() {
-        let (tracer, _spans) = Tracer::new(1, (Incarnation(1), 64), wall);
+    fn no_context_is_injected_into_a_message_at_the_tag_limit() {
+        let (tracer, _spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
         let tags = [("a".to_owned(), "b".repeat(TAG_BYTES_MAX - TAG_BYTES))].into();
         let mut message = Arc::new(Message { tags, ..Message::default() });
-        tracer.publish(None, &channel()).expect("each is followed").mark(&mut message);
+        tracer.start_publish_span(None, &channel()).expect("each is followed").inject(&mut message);
         assert_eq!(message.tags.len(), 1);
     }
 
     #[test]
-    fn without_a_share_only_those_are_followed_whose_publishers_ask() {
-        let (tracer, _spans) = Tracer::new(0, (Incarnation(1), 64), wall);
-        assert!(tracer.publish(None, &channel()).is_none());
-        assert!(tracer.publish(TraceContext::read(TEXT), &channel()).is_some());
+    fn without_sampling_only_publications_with_a_context_are_traced() {
+        let (tracer, _spans) = Tracer::new(0, (Incarnation(1), 64), wall_time);
+        assert!(tracer.start_publish_span(None, &channel()).is_none());
+        assert!(tracer.start_publish_span(TraceContext::parse(EXAMPLE), &channel()).is_some());
         assert!(
-            Tracer::default().publish(TraceContext::read(TEXT), &channel()).is_none(),
+            Tracer::default()
+                .start_publish_span(TraceContext::parse(EXAMPLE), &channel())
+                .is_none(),
             "it is off"
         );
     }

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// All files with this extension in a folder and below.
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in read_dir(folder).expect("a folder") {
+    for entry in read_dir(directory).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             found.extend(files(&path, extension));
@@ -24,11 +24,11 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
 /// The shipped sources, without their tests and without the module that defines the codes.
 fn sources() -> Vec<String> {
     let src = Path::new(ROOT).join("src");
-    let left_out = |path: &PathBuf| {
+    let excluded = |path: &PathBuf| {
         let path = path.strip_prefix(&src).expect("a file in src/").to_string_lossy();
         path.contains("tests") || path.starts_with("cores/protocol")
     };
-    let paths = files(&src, "rs").into_iter().filter(|path| !left_out(path));
+    let paths = files(&src, "rs").into_iter().filter(|path| !excluded(path));
     paths.map(|path| read_to_string(path).expect("a source file")).collect()
 }
 
@@ -53,7 +53,7 @@ fn arguments(text: &str) -> &str {
 }
 
 /// The names in the first column of the tables after a heading, up to the next heading.
-fn explained(page: &str, heading: &str) -> BTreeSet<String> {
+fn documented_names(page: &str, heading: &str) -> BTreeSet<String> {
     let (_, section) = page.split_once(&format!("\n{heading}\n")).expect("the heading");
     let section = section.split("\n#").next().expect("its text");
     let cells = section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
@@ -62,7 +62,7 @@ fn explained(page: &str, heading: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_event_that_asks_for_attention_is_explained() {
+fn every_warning_and_error_event_is_documented() {
     let sources = sources();
     let calls = sources.iter().flat_map(|source| {
         let warnings = source.split("tracing::warn!(").skip(1);
@@ -73,52 +73,52 @@ fn every_event_that_asks_for_attention_is_explained() {
     let events: BTreeSet<String> = events.collect();
     assert!(events.len() > 20, "{events:?}");
     assert_eq!(
-        explained(&page("docs/log.md"), "## Events that ask for attention"),
+        documented_names(&page("docs/log.md"), "## Events that ask for attention"),
         events,
         "docs/log.md"
     );
 }
 
 #[test]
-fn every_ordinary_event_is_explained() {
+fn every_info_event_is_documented() {
     let log = page("docs/log.md");
     let sources = sources();
     let calls = sources.iter().flat_map(|source| source.split("tracing::info!(").skip(1));
     let events = calls.filter_map(|call| arguments(call).rsplit('"').nth(1));
     let events: BTreeSet<&str> = events.collect();
     assert!(events.len() > 20, "{events:?}");
-    let unexplained = events.iter().filter(|event| !log.contains(&format!("`{event}`")));
-    assert_eq!(unexplained.collect::<Vec<_>>(), [&""; 0], "docs/log.md");
+    let undocumented = events.iter().filter(|event| !log.contains(&format!("`{event}`")));
+    assert_eq!(undocumented.collect::<Vec<_>>(), [&""; 0], "docs/log.md");
 }
 
 #[test]
-fn every_cause_of_a_refusal_is_explained() {
+fn every_refusal_cause_is_documented() {
     let code = page("src/gateway/refusals.rs");
     let (_, causes) = code.split_once("\ncauses! {\n").expect("the causes");
     let (causes, _) = causes.split_once("\n}").expect("their end");
     let causes = causes.lines().filter_map(|line| Some(line.split('"').nth(1)?.to_owned()));
-    let manual = explained(&page("docs/faults.md"), "## Refused clients");
+    let manual = documented_names(&page("docs/faults.md"), "## Refused clients");
     assert_eq!(manual, causes.collect(), "docs/faults.md, refused clients");
 }
 
 /// The variants of an enum of codes, with their numbers.
-fn codes(of: &str) -> Vec<(String, String)> {
+fn codes(enum_name: &str) -> Vec<(String, String)> {
     let text = page("src/cores/protocol/codes.rs");
-    let (_, variants) = text.split_once(&format!("pub enum {of},")).expect("the enum");
+    let (_, variants) = text.split_once(&format!("pub enum {enum_name},")).expect("the enum");
     let (variants, _) = variants.split_once("\n}").expect("its end");
     let variants = variants.lines().filter_map(|line| line.trim().split_once(" = "));
     let numbered = variants.filter_map(|(name, rest)| Some((name, rest.split_once(':')?.0)));
-    numbered.map(|(name, number)| (format!("{of}::{name}"), number.to_owned())).collect()
+    numbered.map(|(name, number)| (format!("{enum_name}::{name}"), number.to_owned())).collect()
 }
 
 #[test]
-fn every_code_that_a_client_can_see_is_explained() {
+fn every_client_visible_code_is_documented() {
     let (sources, manual) = (sources(), page("docs/clients.md"));
     let mut seen = 0;
     for (name, number) in ["ErrorCode", "Unsubscribe", "Disconnect"].into_iter().flat_map(codes) {
         let used = sources.iter().any(|source| source.contains(&name));
-        let explained = manual.contains(&format!("\n| {number} |"));
-        assert_eq!(explained, used, "docs/clients.md: {name}, {number}");
+        let documented = manual.contains(&format!("\n| {number} |"));
+        assert_eq!(documented, used, "docs/clients.md: {name}, {number}");
         seen += usize::from(used);
     }
     assert!(seen > 20, "only {seen} codes are used");
@@ -133,26 +133,26 @@ fn anchor(heading: &str) -> String {
 /// All pages of the manual, and those beside it.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(ROOT);
-    let beside = ["README.md", "README.zh.md", "CHANGELOG.md", "simulations/README.md"];
+    let top_level = ["README.md", "README.zh.md", "CHANGELOG.md", "simulations/README.md"];
     let mut pages = files(&root.join("docs"), "md");
-    pages.extend(beside.map(|name| root.join(name)));
+    pages.extend(top_level.map(|name| root.join(name)));
     pages
 }
 
 /// The file that a link on a page leads to.
-fn target(page: &Path, file: &str) -> PathBuf {
+fn link_target(page: &Path, file: &str) -> PathBuf {
     if file.is_empty() { page.to_owned() } else { page.parent().expect("its folder").join(file) }
 }
 
 #[test]
-fn links_between_pages_lead_somewhere() {
+fn links_between_pages_resolve() {
     let mut followed = 0;
     for page in pages() {
         let text = read_to_string(&page).expect("a page");
         let links = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
         for link in links.filter(|link| !link.starts_with("http")) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let target = target(&page, file);
+            let target = link_target(&page, file);
             assert!(target.exists(), "{}: {link} isn't there", page.display());
             let found = heading.is_empty()
                 || headings(&read_to_string(&target).expect("a page"))
@@ -183,14 +183,14 @@ fn headings(page: &str) -> impl Iterator<Item = &str> {
 
 /// A line of code without its comment, which translations say in their own words.
 fn without_comment<'a>(line: &'a str, language: &str) -> &'a str {
-    let mark = if matches!(language, "js" | "php") { "//" } else { "#" };
+    let marker = if matches!(language, "js" | "php") { "//" } else { "#" };
     let (mut quote, mut before) = (None, ' ');
     for (at, c) in line.char_indices() {
         match quote {
             Some(open) if c == open => quote = None,
             Some(_) => {}
             None if matches!(c, '"' | '\'' | '`') => quote = Some(c),
-            None if before == ' ' && line[at..].starts_with(mark) => return line[..at].trim(),
+            None if before == ' ' && line[at..].starts_with(marker) => return line[..at].trim(),
             None => {}
         }
         before = c;
@@ -199,38 +199,38 @@ fn without_comment<'a>(line: &'a str, language: &str) -> &'a str {
 }
 
 /// A link as the English page has it: to the English target, and to the heading at the same place there.
-fn in_english(page: &Path, link: &str) -> String {
+fn english_link(page: &Path, link: &str) -> String {
     let english = link.replace(".zh.md", ".md");
     let (Some((file, heading)), false) = (link.split_once('#'), link.starts_with("http")) else {
         return english;
     };
-    let target = target(page, file);
+    let target = link_target(page, file);
     let original = target.to_string_lossy().replace(".zh.md", ".md");
     let text = read_to_string(target).expect("a page");
-    let place = headings(&text).position(|it| anchor(it) == heading);
+    let index = headings(&text).position(|it| anchor(it) == heading);
     let original = read_to_string(original).expect("a page");
-    let heading = place.and_then(|place| headings(&original).nth(place)).map(anchor);
+    let heading = index.and_then(|index| headings(&original).nth(index)).map(anchor);
     format!("{}#{}", file.replace(".zh.md", ".md"), heading.unwrap_or_default())
 }
 
 /// The parts of a line that are the same in any language: code, links and numbers.
-fn facts(page: &Path, line: &str) -> Vec<String> {
+fn invariant_parts(page: &Path, line: &str) -> Vec<String> {
     let (code, prose): (Vec<_>, Vec<_>) =
         line.split('`').enumerate().partition(|(at, _)| at % 2 == 1);
-    let mut facts: Vec<_> = code.into_iter().map(|(_, code)| format!("`{code}`")).collect();
+    let mut parts: Vec<_> = code.into_iter().map(|(_, code)| format!("`{code}`")).collect();
     let prose = prose.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" ");
-    let mut words = String::new();
+    let mut plain_text = String::new();
     for (at, part) in prose.split("](").enumerate() {
         let (link, rest) = if at == 0 { ("", part) } else { part.split_once(')').expect("a link") };
         if at > 0 {
-            facts.push(format!("the link {}", in_english(page, link)));
+            parts.push(format!("the link {}", english_link(page, link)));
         }
-        words.push_str(rest);
+        plain_text.push_str(rest);
     }
-    let numbers = words.split(|c: char| !c.is_ascii_digit() && !matches!(c, '.' | ','));
+    let numbers = plain_text.split(|c: char| !c.is_ascii_digit() && !matches!(c, '.' | ','));
     let numbers = numbers.map(|number| number.trim_matches(['.', ',']));
-    facts.extend(numbers.filter(|it| !it.is_empty()).map(|it| format!("the number {it}")));
-    facts
+    parts.extend(numbers.filter(|it| !it.is_empty()).map(|it| format!("the number {it}")));
+    parts
 }
 
 /// The sections of a page, each with its heading and what a translation of it must have, too.
@@ -249,43 +249,55 @@ fn sections(page: &Path) -> Vec<(String, BTreeSet<String>)> {
             section.extend((!code.is_empty()).then(|| format!("the code {code}")));
             continue;
         }
-        let (mark, rest) = line.trim_start().split_once(' ').unwrap_or((line, ""));
-        let numbered = mark.strip_suffix('.').is_some_and(|it| it.parse::<u8>().is_ok());
-        if mark == "|" {
+        let (marker, rest) = line.trim_start().split_once(' ').unwrap_or((line, ""));
+        let numbered = marker.strip_suffix('.').is_some_and(|it| it.parse::<u8>().is_ok());
+        if marker == "|" {
             rows += 1;
             section.insert(format!("line {rows} of its tables"));
-        } else if mark == "-" || numbered {
+        } else if marker == "-" || numbered {
             items += 1;
             section.insert(format!("item {items} of its lists"));
         }
-        section.extend(facts(page, if numbered { rest } else { line }));
+        section.extend(invariant_parts(page, if numbered { rest } else { line }));
     }
     sections
 }
 
 #[test]
-fn translations_have_what_the_english_pages_have() {
-    let (mut compared, mut wrong) = (0, Vec::new());
+fn translations_match_the_english_pages() {
+    let (mut compared, mut mismatches) = (0, Vec::new());
     for page in pages() {
         let name =
             page.strip_prefix(ROOT).expect("a page of this repository").display().to_string();
         let Some(original) = name.strip_suffix(".zh.md").map(|name| format!("{name}.md")) else {
             continue;
         };
-        let [ours, theirs] = [sections(&page), sections(&Path::new(ROOT).join(&original))];
-        if ours.len() != theirs.len() {
-            wrong.push(format!("{name} has {} headings, {original} {}", ours.len(), theirs.len()));
+        let [translated, english] = [sections(&page), sections(&Path::new(ROOT).join(&original))];
+        if translated.len() != english.len() {
+            mismatches.push(format!(
+                "{name} has {} headings, {original} {}",
+                translated.len(),
+                english.len()
+            ));
         }
-        for ((heading, ours), (original_heading, theirs)) in ours.iter().zip(&theirs) {
-            let lacks =
-                |page: &str, heading: &str, fact| format!("{page}, \"{heading}\", lacks {fact}");
-            wrong.extend(theirs.difference(ours).map(|fact| lacks(&name, heading, fact)));
-            wrong.extend(ours.difference(theirs).map(|it| lacks(&original, original_heading, it)));
+        for ((heading, translated), (original_heading, english)) in translated.iter().zip(&english)
+        {
+            let missing =
+                |page: &str, heading: &str, item| format!("{page}, \"{heading}\", lacks {item}");
+            mismatches
+                .extend(english.difference(translated).map(|item| missing(&name, heading, item)));
+            mismatches.extend(
+                translated.difference(english).map(|it| missing(&original, original_heading, it)),
+            );
         }
         compared += 1;
     }
     assert!(compared > 2, "only {compared} translations");
-    assert!(wrong.is_empty(), "translations and English pages differ:\n{}", wrong.join("\n"));
+    assert!(
+        mismatches.is_empty(),
+        "translations and English pages differ:\n{}",
+        mismatches.join("\n")
+    );
 }
 
 #[test]
@@ -302,8 +314,8 @@ fn the_chart_the_manifests_and_the_changelog_have_the_version_of_the_program() {
         ["docs/kubernetes/chart/values.yaml", "docs/kubernetes/orbweb.yaml", "docs/kubernetes.md"]
     {
         let text = page(name);
-        let words = text.split_whitespace().filter(|word| !word.contains("://"));
-        let tags = words.filter_map(|word| Some(word.split_once("orbweb:")?.1));
+        let tokens = text.split_whitespace().filter(|token| !token.contains("://"));
+        let tags = tokens.filter_map(|token| Some(token.split_once("orbweb:")?.1));
         let tags: BTreeSet<&str> = tags.filter(|it| it.starts_with(char::is_numeric)).collect();
         assert_eq!(tags, [version].into(), "{name}: the tags of the image");
     }

@@ -3,22 +3,22 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use orbweb::config::{Config, MeshListen, SecretText};
-use orbweb::node::{Environment, Node, Source, run};
+use orbweb::config::{Config, MeshListen, SecretString};
+use orbweb::node::{ConfigSource, Environment, Node, run};
 use orbweb::tasks;
 use tempfile::TempDir;
 use tokio::task::{LocalSet, yield_now};
 use tokio::time::timeout;
 
 /// Longer than anything here takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A node with all parts that a configuration can ask for, except those that need another server.
 fn config(data_dir: &Path) -> Config {
     let mut config = Config {
         name: "n1".parse().expect("a legal name"),
         listen: ([127, 0, 0, 1], 0).into(),
-        secret: Some(SecretText::new("AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=")),
+        secret: Some(SecretString::new("AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=")),
         mesh_listen: Some(MeshListen(([127, 0, 0, 1], 0).into())),
         data_dir: Some(data_dir.to_owned()),
         ..Config::default()
@@ -30,47 +30,49 @@ fn config(data_dir: &Path) -> Config {
 }
 
 /// Ends all parts of a node. Each must tell it.
-async fn end_each_part() {
-    let folder = TempDir::new().expect("a folder");
-    let config = config(folder.path());
+async fn abort_each_task() {
+    let directory = TempDir::new().expect("a folder");
+    let config = config(directory.path());
     let environment = Environment::bind(&config).expect("free ports");
     let _node = Node::start(config, environment).await.expect("a node");
-    let parts = tasks::parts();
-    let mut silent: BTreeSet<&str> = parts.iter().map(|(name, _)| *name).collect();
+    let critical = tasks::critical_tasks();
+    let mut unreported: BTreeSet<&str> = critical.iter().map(|(name, _)| *name).collect();
     for name in ["data", "door of links", "engine", "membership", "outlook", "shard"] {
-        assert!(silent.contains(name), "{name} is missing in {silent:?}");
+        assert!(unreported.contains(name), "{name} is missing in {unreported:?}");
     }
-    parts.iter().for_each(|(_, task)| task.abort());
-    while !silent.is_empty() {
-        let broken = timeout(PATIENCE, tasks::broken()).await;
-        let broken = broken.unwrap_or_else(|_| panic!("no word of {silent:?}"));
-        silent.remove(broken.part.as_str());
+    critical.iter().for_each(|(_, task)| task.abort());
+    while !unreported.is_empty() {
+        let failure = timeout(TIMEOUT, tasks::next_exit()).await;
+        let failure = failure.unwrap_or_else(|_| panic!("no word of {unreported:?}"));
+        unreported.remove(failure.name.as_str());
     }
 }
 
 /// Runs a node as `orbweb serve` does until one part of it ends, and returns its error.
-async fn error_without(part: &str) -> String {
-    let folder = TempDir::new().expect("a folder");
-    let source = Source {
+async fn error_after_abort(task_name: &str) -> String {
+    let directory = TempDir::new().expect("a folder");
+    let source = ConfigSource {
         load: Box::new(|| anyhow::bail!("nobody asks for it")),
         set_log_level: Box::new(|_| Ok(())),
     };
-    let end_one = async {
+    let abort_one = async {
         loop {
-            if let Some((_, task)) = tasks::parts().iter().find(|(name, _)| *name == part) {
+            if let Some((_, task)) =
+                tasks::critical_tasks().iter().find(|(name, _)| *name == task_name)
+            {
                 return task.abort();
             }
             yield_now().await;
         }
     };
-    let both = async { tokio::join!(run(config(folder.path()), source), end_one) };
-    let (ended, ()) = timeout(PATIENCE, both).await.expect("an end in time");
-    format!("{:#}", ended.expect_err("a node can't go on without it"))
+    let both = async { tokio::join!(run(config(directory.path()), source), abort_one) };
+    let (result, ()) = timeout(TIMEOUT, both).await.expect("an end in time");
+    format!("{:#}", result.expect_err("a node can't go on without it"))
 }
 
 #[tokio::test]
-async fn a_node_ends_if_one_of_its_parts_does() {
-    let error = LocalSet::new().run_until(error_without("membership")).await;
+async fn a_node_exits_if_one_of_its_critical_tasks_stops() {
+    let error = LocalSet::new().run_until(error_after_abort("membership")).await;
     assert_eq!(error, r#"this node can't go on: its part "membership" has ended"#);
-    LocalSet::new().run_until(end_each_part()).await;
+    LocalSet::new().run_until(abort_each_task()).await;
 }

@@ -3,29 +3,32 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use orbweb::delivery::core::{Core, Settings};
 use orbweb::delivery::event::{
-    Action, Ask, DeliveryBody, Event, Recover, Reply, Request, RequestId, Sending, ShardId, TICK_MS,
+    Action, DeliveryBody, Event, OutgoingFrame, Recover, Reply, Request, RequestId, RequestKind,
+    ShardId, TICK_MS,
 };
 use orbweb::delivery::operations::{Destination, Operations, OperationsToSend};
-use orbweb::ownership::attendance::Sessions;
-use orbweb::ownership::holding::COPY_BYTES;
-use orbweb::ownership::outlook::Outlook;
+use orbweb::delivery::state_machine::{Settings, StateMachine};
 use orbweb::ownership::placement::Placement;
+use orbweb::ownership::presence::SessionTimeouts;
 use orbweb::ownership::pull::PARTS_IN_FLIGHT;
 use orbweb::ownership::serving::Serving;
+use orbweb::ownership::slot_data::SNAPSHOT_PART_BYTES;
+use orbweb::ownership::state::ClusterState;
 use orbweb::ownership::view::{Member, View};
 use orbweb::protocol::channel::{Channel, ChannelOptions};
 use orbweb::protocol::ids::{ClientId, Epoch, Incarnation, NodeId, Slot};
 use orbweb::protocol::message::Message;
-use orbweb::protocol::peer::{Body, PeerFrame, RangeTerm, SlotRange, SlotTops, Subscribed};
+use orbweb::protocol::peer::{
+    OperationBody, PeerFrame, RangeTerm, SlotRange, SlotTops, Subscribed,
+};
 use orbweb::protocol::time::Millis;
 
 const SLOTS: u16 = 16;
 const SETTINGS: Settings = Settings {
     slots: SLOTS,
     copies: 2,
-    sessions: Sessions { offline_after_ms: 10_000, ttl_ms: 120_000 },
+    sessions: SessionTimeouts { offline_after_ms: 10_000, ttl_ms: 120_000 },
 };
 const OPTIONS: ChannelOptions = ChannelOptions {
     history_size: 1_000,
@@ -42,50 +45,51 @@ struct Sent {
     frame: PeerFrame,
 }
 
-type Takes = Box<dyn FnMut(&Sent) -> bool>;
+type DropFilter = Box<dyn FnMut(&Sent) -> bool>;
 
 /// Some nodes, and the frames between them.
-struct Mesh {
-    cores: BTreeMap<Incarnation, Core>,
+struct Cluster {
+    machines: BTreeMap<Incarnation, StateMachine>,
     now: u64,
     /// Whether a frame doesn't arrive.
-    takes: Takes,
+    should_drop: DropFilter,
     /// All frames that were sent, with the time.
     sent: Vec<(u64, Sent)>,
-    asked: u64,
+    last_request: u64,
     replies: BTreeMap<u64, Reply>,
     /// Nodes whose clients got a publication.
-    heard: Vec<Incarnation>,
+    delivered_on: Vec<Incarnation>,
 }
 
-impl Mesh {
+impl Cluster {
     /// So many nodes that have found each other.
     fn new(nodes: u128) -> Self {
         let nodes: Vec<Incarnation> = (1..=nodes).map(Incarnation).collect();
-        let core = |node: &Incarnation| (*node, Core::new(*node, SETTINGS, node.0 as u64));
-        let mut mesh = Self {
-            cores: nodes.iter().map(core).collect(),
+        let machine =
+            |node: &Incarnation| (*node, StateMachine::new(*node, SETTINGS, node.0 as u64));
+        let mut cluster = Self {
+            machines: nodes.iter().map(machine).collect(),
             now: 1,
-            takes: Box::new(|_| false),
+            should_drop: Box::new(|_| false),
             sent: vec![],
-            asked: 0,
+            last_request: 0,
             replies: BTreeMap::new(),
-            heard: vec![],
+            delivered_on: vec![],
         };
-        mesh.show(&nodes, &nodes, &[]);
-        mesh.run(1_000);
-        mesh
+        cluster.set_view(&nodes, &nodes, &[]);
+        cluster.run(1_000);
+        cluster
     }
 
     /// Tells the nodes in `to` that the cluster is `nodes` from now on. Those `outside` are alive and own
     /// nothing.
-    fn show(&mut self, to: &[Incarnation], nodes: &[Incarnation], outside: &[Incarnation]) {
+    fn set_view(&mut self, to: &[Incarnation], nodes: &[Incarnation], outside: &[Incarnation]) {
         let serving = if nodes.len() > 1 { Serving::Full } else { Serving::Standalone };
         let view = View::new(nodes.iter().map(|node| Member { id: id(*node), weight: 1 }));
         let placement = Arc::new(Placement::compute(&view, SLOTS));
-        let outlook = Outlook {
+        let state = ClusterState {
             has_older_nodes: false,
-            names: self.cores.keys().map(|node| (*node, id(*node).name)).collect(),
+            names: self.machines.keys().map(|node| (*node, id(*node).name)).collect(),
             dead: vec![],
             memberships: None,
             absent: Vec::new(),
@@ -98,33 +102,33 @@ impl Mesh {
             view,
         };
         for node in to {
-            let mut outlook = outlook.clone();
-            outlook.live.insert(*node);
-            self.tell(*node, Event::Outlook(Arc::new(outlook)));
+            let mut state = state.clone();
+            state.live.insert(*node);
+            self.dispatch(*node, Event::ClusterState(Arc::new(state)));
         }
     }
 
-    fn tell(&mut self, node: Incarnation, event: Event) {
+    fn dispatch(&mut self, node: Incarnation, event: Event) {
         let mut queue = VecDeque::from([(node, event)]);
         while let Some((from, event)) = queue.pop_front() {
-            let Some(core) = self.cores.get_mut(&from) else { continue };
+            let Some(machine) = self.machines.get_mut(&from) else { continue };
             let mut actions = Vec::new();
-            core.handle(event, Millis(self.now), &mut actions);
+            machine.handle(event, Millis(self.now), &mut actions);
             for action in actions {
                 match action {
-                    Action::Send(Sending { to, frame, .. }) => {
+                    Action::Send(OutgoingFrame { to, frame, .. }) => {
                         for to in to {
                             let sent = Sent { from, to, frame: frame.clone() };
                             self.sent.push((self.now, sent.clone()));
-                            if !(self.takes)(&sent) {
-                                queue.push_back((to, arrival(sent)));
+                            if !(self.should_drop)(&sent) {
+                                queue.push_back((to, receive_event(sent)));
                             }
                         }
                     }
                     Action::Reply { to, reply } => drop(self.replies.insert(to.number, reply)),
                     Action::Deliver { delivery, .. } => {
                         if matches!(delivery.body, DeliveryBody::Publication { .. }) {
-                            self.heard.push(from);
+                            self.delivered_on.push(from);
                         }
                     }
                     _ => {}
@@ -136,22 +140,26 @@ impl Mesh {
     fn run(&mut self, ms: u64) {
         for _ in 0..ms / TICK_MS {
             self.now += TICK_MS;
-            for node in self.cores.keys().copied().collect::<Vec<_>>() {
-                self.tell(node, Event::Tick);
+            for node in self.machines.keys().copied().collect::<Vec<_>>() {
+                self.dispatch(node, Event::Tick);
             }
         }
     }
 
-    fn ask(&mut self, node: Incarnation, channel: Channel, ask: Ask) -> u64 {
-        self.asked += 1;
-        let id = RequestId { shard: ShardId(0), number: self.asked };
-        self.tell(node, Event::Request(Request { id, channel, options: OPTIONS, ask }));
-        self.asked
+    fn request(&mut self, node: Incarnation, channel: Channel, kind: RequestKind) -> u64 {
+        self.last_request += 1;
+        let id = RequestId { shard: ShardId(0), number: self.last_request };
+        self.dispatch(node, Event::Request(Request { id, channel, options: OPTIONS, kind }));
+        self.last_request
     }
 
     fn publish(&mut self, node: Incarnation, channel: Channel, bytes: usize) -> u64 {
         let message = Arc::new(Message { data: vec![b' '; bytes].into(), ..Message::default() });
-        self.ask(node, channel, Ask::Operation(Body::Publish { message, key: None }))
+        self.request(
+            node,
+            channel,
+            RequestKind::Operation(OperationBody::Publish { message, key: None }),
+        )
     }
 
     fn is_published(&self, number: u64) -> bool {
@@ -160,23 +168,28 @@ impl Mesh {
 
     /// The nodes in the order of their claim to the channel's slot: owner, follower, the others.
     fn roles(&self) -> Vec<Incarnation> {
-        let (_, core) = self.cores.first_key_value().expect("a node");
-        core.ownership().outlook().placement.preference(news().slot(SLOTS)).collect()
+        let (_, machine) = self.machines.first_key_value().expect("a node");
+        machine
+            .ownership()
+            .cluster_state()
+            .placement
+            .preference_list(news_channel().slot(SLOTS))
+            .collect()
     }
 
     fn owners(&self) -> Vec<Incarnation> {
-        let owns = |core: &Core| core.ownership().owns(news().slot(SLOTS));
-        self.cores.iter().filter(|(_, core)| owns(core)).map(|(node, _)| *node).collect()
+        let owns = |machine: &StateMachine| machine.ownership().owns(news_channel().slot(SLOTS));
+        self.machines.iter().filter(|(_, machine)| owns(machine)).map(|(node, _)| *node).collect()
     }
 
     /// How many publications a node holds of the channel.
-    fn held_by(&self, node: Incarnation) -> usize {
-        let holding = self.cores[&node].ownership().holding(news().slot(SLOTS));
-        holding.map_or(0, |holding| holding.publications().count())
+    fn stored_on(&self, node: Incarnation) -> usize {
+        let slot_data = self.machines[&node].ownership().slot_data(news_channel().slot(SLOTS));
+        slot_data.map_or(0, |slot_data| slot_data.publications().count())
     }
 }
 
-fn arrival(sent: Sent) -> Event {
+fn receive_event(sent: Sent) -> Event {
     Event::Frames { from: sent.from, frames: vec![sent.frame] }
 }
 
@@ -188,211 +201,225 @@ fn channel(name: &str) -> Channel {
     Channel::parse(name).expect("a name")
 }
 
-fn news() -> Channel {
+fn news_channel() -> Channel {
     channel("news")
 }
 
 #[test]
-fn everything_is_sent_again_once_at_a_time() {
+fn only_one_retransmission_is_in_flight_at_a_time() {
     let (slot, owner) = (Slot(1), Incarnation(5));
     let mut operations = Operations::default();
     let request = RequestId { shard: ShardId(0), number: 1 };
-    let body = Body::Publish { message: Arc::default(), key: None };
-    let to = Destination { slot, channel: news(), options: OPTIONS };
+    let body = OperationBody::Publish { message: Arc::default(), key: None };
+    let to = Destination { slot, channel: news_channel(), options: OPTIONS };
     operations.try_push(request, to, body, Millis(0)).expect("room");
-    operations.send(slot, OperationsToSend::From(0), Epoch::NONE, owner, Millis(0));
+    operations.prepare_send(slot, OperationsToSend::From(0), Epoch::NONE, owner, Millis(0));
     assert!(operations.rewind(slot, 1, owner, Millis(10)));
     assert!(!operations.rewind(slot, 1, owner, Millis(11)), "it is on its way");
     assert!(operations.rewind(slot, 1, owner, Millis(5_000)), "it may be lost");
 }
 
 #[test]
-fn a_claimant_asks_again_before_it_goes_on_without_a_node() {
-    let mut mesh = Mesh::new(4);
-    let [owner, heir, third, fourth] = mesh.roles()[..] else { panic!("four nodes") };
+fn a_claimant_retries_before_it_proceeds_without_a_node() {
+    let mut cluster = Cluster::new(4);
+    let [owner, successor, third, fourth] = cluster.roles()[..] else { panic!("four nodes") };
     let mut lost = false;
-    mesh.takes = Box::new(move |sent: &Sent| {
-        let first = (sent.from, sent.to) == (third, heir)
+    cluster.should_drop = Box::new(move |sent: &Sent| {
+        let first = (sent.from, sent.to) == (third, successor)
             && matches!(sent.frame, PeerFrame::Promise { .. });
         first && !std::mem::replace(&mut lost, true)
     });
-    mesh.cores.remove(&owner);
+    cluster.machines.remove(&owner);
     // The heir is told last. Otherwise the others would tell it of the dead node as if that lived.
-    mesh.show(&[third, fourth, heir], &[heir, third, fourth], &[]);
-    mesh.run(1_500);
-    assert_eq!(mesh.owners(), [heir]);
-    assert_eq!(mesh.cores[&heir].status().counts.incomplete, 0, "it has what the third holds");
+    cluster.set_view(&[third, fourth, successor], &[successor, third, fourth], &[]);
+    cluster.run(1_500);
+    assert_eq!(cluster.owners(), [successor]);
+    assert_eq!(
+        cluster.machines[&successor].status().counters.slots_won_incomplete,
+        0,
+        "it has what the third holds"
+    );
 }
 
 #[test]
-fn two_owners_that_never_heard_of_each_other_find_out() {
-    let mut mesh = Mesh::new(3);
-    let [owner, heir, third] = mesh.roles()[..] else { panic!("three nodes") };
-    mesh.takes = Box::new(move |sent: &Sent| [sent.from, sent.to].contains(&owner));
-    mesh.show(&[heir, third], &[heir, third], &[]);
-    mesh.run(2_000);
-    assert_eq!(mesh.owners().len(), 2, "nobody has told the first");
+fn two_owners_that_are_unaware_of_each_other_resolve_the_conflict() {
+    let mut cluster = Cluster::new(3);
+    let [owner, successor, third] = cluster.roles()[..] else { panic!("three nodes") };
+    cluster.should_drop = Box::new(move |sent: &Sent| [sent.from, sent.to].contains(&owner));
+    cluster.set_view(&[successor, third], &[successor, third], &[]);
+    cluster.run(2_000);
+    assert_eq!(cluster.owners().len(), 2, "nobody has told the first");
     // The first frames after they see each other again are lost, too.
-    mesh.show(&[heir, third], &[owner, heir, third], &[]);
-    mesh.run(200);
-    mesh.takes = Box::new(|_| false);
-    mesh.run(3_000);
-    assert_eq!(mesh.owners(), [owner]);
+    cluster.set_view(&[successor, third], &[owner, successor, third], &[]);
+    cluster.run(200);
+    cluster.should_drop = Box::new(|_| false);
+    cluster.run(3_000);
+    assert_eq!(cluster.owners(), [owner]);
 }
 
 #[test]
-fn a_copy_does_not_take_publications_from_a_client_that_subscribes_meanwhile() {
-    let mut mesh = Mesh::new(3);
-    let [owner, follower, third] = mesh.roles()[..] else { panic!("three nodes") };
-    mesh.publish(third, news(), 1);
-    mesh.run(200);
+fn a_client_that_subscribes_during_a_snapshot_transfer_misses_no_publication() {
+    let mut cluster = Cluster::new(3);
+    let [owner, follower, third] = cluster.roles()[..] else { panic!("three nodes") };
+    cluster.publish(third, news_channel(), 1);
+    cluster.run(200);
     // The owner hears late that its follower holds the next two, and the client subscribes between them.
-    mesh.takes = Box::new(|sent| matches!(sent.frame, PeerFrame::Replicated { .. }));
-    mesh.publish(third, news(), 1);
+    cluster.should_drop = Box::new(|sent| matches!(sent.frame, PeerFrame::Replicated { .. }));
+    cluster.publish(third, news_channel(), 1);
     let (client, info, recover) = (ClientId(7), None, Recover::No);
-    let subscribed = mesh.ask(third, news(), Ask::Subscribe { client, info, recover });
-    let own = mesh.publish(third, news(), 1);
+    let subscribed =
+        cluster.request(third, news_channel(), RequestKind::Subscribe { client, info, recover });
+    let own = cluster.publish(third, news_channel(), 1);
     // The follower takes itself for the owner for a moment, so the owner asks for its copy.
-    let slot = news().slot(SLOTS);
+    let slot = news_channel().slot(SLOTS);
     let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term: 1 }];
-    let owned = PeerFrame::Owned { slots, yours: false };
-    mesh.tell(owner, arrival(Sent { from: follower, to: owner, frame: owned }));
-    assert!(mesh.sent.iter().any(|(_, sent)| matches!(sent.frame, PeerFrame::Pulled { .. })));
-    assert!(!mesh.is_published(own));
-    mesh.takes = Box::new(|_| false);
-    mesh.run(2_000);
-    assert!(mesh.is_published(own));
+    let owned = PeerFrame::Owned { slots, is_preferred_owner: false };
+    cluster.dispatch(owner, receive_event(Sent { from: follower, to: owner, frame: owned }));
+    assert!(cluster.sent.iter().any(|(_, sent)| matches!(sent.frame, PeerFrame::Pulled { .. })));
+    assert!(!cluster.is_published(own));
+    cluster.should_drop = Box::new(|_| false);
+    cluster.run(2_000);
+    assert!(cluster.is_published(own));
     let Some(Reply::Subscribed(Subscribed { position: Some(position), .. })) =
-        mesh.replies.get(&subscribed)
+        cluster.replies.get(&subscribed)
     else {
-        panic!("{:?}", mesh.replies.get(&subscribed));
+        panic!("{:?}", cluster.replies.get(&subscribed));
     };
-    assert_eq!((position.offset, mesh.heard.len()), (2, 1), "its own comes behind the answer");
+    assert_eq!(
+        (position.offset, cluster.delivered_on.len()),
+        (2, 1),
+        "its own comes behind the answer"
+    );
 }
 
 #[test]
-fn a_follower_gets_what_others_hold_in_its_place() {
-    let mut mesh = Mesh::new(3);
-    let [owner, follower, _] = mesh.roles()[..] else { panic!("three nodes") };
-    mesh.takes = Box::new(move |sent: &Sent| (sent.from, sent.to) == (owner, follower));
-    let number = mesh.publish(owner, news(), 1);
-    mesh.run(1_000);
-    assert!(mesh.is_published(number), "the third stands in");
-    assert_eq!(mesh.held_by(follower), 0);
-    mesh.takes = Box::new(|_| false);
-    mesh.run(2_500);
-    assert_eq!(mesh.held_by(follower), 1);
+fn a_follower_catches_up_on_what_its_substitute_stored() {
+    let mut cluster = Cluster::new(3);
+    let [owner, follower, _] = cluster.roles()[..] else { panic!("three nodes") };
+    cluster.should_drop = Box::new(move |sent: &Sent| (sent.from, sent.to) == (owner, follower));
+    let number = cluster.publish(owner, news_channel(), 1);
+    cluster.run(1_000);
+    assert!(cluster.is_published(number), "the third stands in");
+    assert_eq!(cluster.stored_on(follower), 0);
+    cluster.should_drop = Box::new(|_| false);
+    cluster.run(2_500);
+    assert_eq!(cluster.stored_on(follower), 1);
 }
 
 #[test]
-fn a_follower_remembers_a_commit_until_it_has_a_place_for_what_is_committed() {
-    let mut mesh = Mesh::new(3);
-    let [owner, follower, third] = mesh.roles()[..] else { panic!("three nodes") };
-    mesh.show(&[owner, third], &[owner, third], &[]);
-    mesh.publish(owner, news(), 1);
+fn a_follower_remembers_a_commit_that_arrives_before_its_snapshot() {
+    let mut cluster = Cluster::new(3);
+    let [owner, follower, third] = cluster.roles()[..] else { panic!("three nodes") };
+    cluster.set_view(&[owner, third], &[owner, third], &[]);
+    cluster.publish(owner, news_channel(), 1);
     // The copy with the first publication takes long; the second and its commit come before it.
-    let is_copy = move |sent: &Sent| {
+    let is_snapshot = move |sent: &Sent| {
         sent.to == follower
-            && matches!(&sent.frame, PeerFrame::Pulled { copies, .. } if !copies.is_empty())
+            && matches!(&sent.frame, PeerFrame::Pulled { snapshots: copies, .. } if !copies.is_empty())
     };
-    mesh.takes = Box::new(is_copy);
-    mesh.show(&[owner, third], &[owner, follower, third], &[]);
-    mesh.run(200);
-    let (_, copy) = mesh.sent.iter().find(|(_, sent)| is_copy(sent)).expect("a copy").clone();
-    let second = mesh.publish(owner, news(), 1);
-    mesh.run(300);
-    assert!(mesh.is_published(second));
-    mesh.takes = Box::new(|_| false);
-    mesh.tell(follower, arrival(copy));
-    let holding = mesh.cores[&follower].ownership().holding(news().slot(SLOTS));
-    let stream = holding.and_then(|holding| holding.stream(&news())).expect("its copy");
+    cluster.should_drop = Box::new(is_snapshot);
+    cluster.set_view(&[owner, third], &[owner, follower, third], &[]);
+    cluster.run(200);
+    let (_, snapshot) =
+        cluster.sent.iter().find(|(_, sent)| is_snapshot(sent)).expect("a copy").clone();
+    let second = cluster.publish(owner, news_channel(), 1);
+    cluster.run(300);
+    assert!(cluster.is_published(second));
+    cluster.should_drop = Box::new(|_| false);
+    cluster.dispatch(follower, receive_event(snapshot));
+    let slot_data = cluster.machines[&follower].ownership().slot_data(news_channel().slot(SLOTS));
+    let stream =
+        slot_data.and_then(|slot_data| slot_data.stream(&news_channel())).expect("its copy");
     assert_eq!((stream.len(), stream.committed().offset), (2, 2));
 }
 
 #[test]
-fn a_follower_may_hold_more_than_it_is_sent_again() {
-    let mut mesh = Mesh::new(2);
-    let owner = mesh.roles()[0];
-    mesh.takes = Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Replicated { .. }));
-    let numbers: Vec<u64> = (0..200).map(|_| mesh.publish(owner, news(), 1)).collect();
-    mesh.run(500);
-    assert!(!mesh.is_published(numbers[0]));
-    mesh.takes = Box::new(|_| false);
-    mesh.run(2_500);
-    assert!(numbers.iter().all(|number| mesh.is_published(*number)));
+fn a_follower_may_have_more_than_the_owner_retransmits() {
+    let mut cluster = Cluster::new(2);
+    let owner = cluster.roles()[0];
+    cluster.should_drop =
+        Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Replicated { .. }));
+    let numbers: Vec<u64> = (0..200).map(|_| cluster.publish(owner, news_channel(), 1)).collect();
+    cluster.run(500);
+    assert!(!cluster.is_published(numbers[0]));
+    cluster.should_drop = Box::new(|_| false);
+    cluster.run(2_500);
+    assert!(numbers.iter().all(|number| cluster.is_published(*number)));
 }
 
 #[test]
-fn a_late_repeated_frame_takes_nothing_back() {
-    let mut mesh = Mesh::new(2);
-    let [owner, follower] = mesh.roles()[..] else { panic!("two nodes") };
-    mesh.publish(owner, news(), 1);
+fn a_late_duplicate_frame_rolls_nothing_back() {
+    let mut cluster = Cluster::new(2);
+    let [owner, follower] = cluster.roles()[..] else { panic!("two nodes") };
+    cluster.publish(owner, news_channel(), 1);
     let changes = |sent: &Sent| matches!(&sent.frame, PeerFrame::Replicate { tails } if !tails[0].changes.is_empty());
     let (_, late) =
-        mesh.sent.iter().rfind(|(_, sent)| changes(sent)).expect("it was replicated").clone();
+        cluster.sent.iter().rfind(|(_, sent)| changes(sent)).expect("it was replicated").clone();
     // The owner begins anew with its follower.
-    mesh.show(&[owner], &[owner], &[]);
-    mesh.run(100);
-    mesh.show(&[owner], &[owner, follower], &[]);
-    mesh.run(1_000);
-    let second = mesh.publish(owner, news(), 1);
-    mesh.run(100);
-    assert!(mesh.is_published(second));
-    mesh.tell(follower, arrival(late));
-    let third = mesh.publish(owner, news(), 1);
-    mesh.run(200);
-    assert!(mesh.is_published(third));
+    cluster.set_view(&[owner], &[owner], &[]);
+    cluster.run(100);
+    cluster.set_view(&[owner], &[owner, follower], &[]);
+    cluster.run(1_000);
+    let second = cluster.publish(owner, news_channel(), 1);
+    cluster.run(100);
+    assert!(cluster.is_published(second));
+    cluster.dispatch(follower, receive_event(late));
+    let third = cluster.publish(owner, news_channel(), 1);
+    cluster.run(200);
+    assert!(cluster.is_published(third));
 }
 
 #[test]
-fn a_claimant_hears_of_gateways_that_only_the_owner_knows() {
-    let mut mesh = Mesh::new(3);
-    let [owner, heir, third] = mesh.roles()[..] else { panic!("three nodes") };
+fn a_claimant_learns_of_gateways_that_only_the_owner_knows() {
+    let mut cluster = Cluster::new(3);
+    let [owner, successor, third] = cluster.roles()[..] else { panic!("three nodes") };
     let gateway = Incarnation(9);
-    mesh.cores.insert(gateway, Core::new(gateway, SETTINGS, 9));
-    mesh.show(&[gateway], &[owner, heir, third], &[]);
-    let subscribe = Ask::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
-    mesh.ask(gateway, news(), subscribe);
-    mesh.run(200);
-    mesh.show(&[owner, heir, third, gateway], &[heir, third], &[owner]);
-    mesh.run(500);
-    assert_eq!(mesh.owners(), [heir]);
-    mesh.publish(third, news(), 1);
-    mesh.run(200);
-    assert_eq!(mesh.heard, [gateway]);
+    cluster.machines.insert(gateway, StateMachine::new(gateway, SETTINGS, 9));
+    cluster.set_view(&[gateway], &[owner, successor, third], &[]);
+    let subscribe =
+        RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
+    cluster.request(gateway, news_channel(), subscribe);
+    cluster.run(200);
+    cluster.set_view(&[owner, successor, third, gateway], &[successor, third], &[owner]);
+    cluster.run(500);
+    assert_eq!(cluster.owners(), [successor]);
+    cluster.publish(third, news_channel(), 1);
+    cluster.run(200);
+    assert_eq!(cluster.delivered_on, [gateway]);
 }
 
 #[test]
-fn a_copy_that_was_asked_for_a_moment_ago_is_not_asked_for_again() {
-    let mut mesh = Mesh::new(3);
-    let [leaving, heir, third] = mesh.roles()[..] else { panic!("three nodes") };
+fn a_recently_requested_snapshot_is_not_requested_again() {
+    let mut cluster = Cluster::new(3);
+    let [leaving, successor, third] = cluster.roles()[..] else { panic!("three nodes") };
     // The leaving node accepts a publication that no other node hears of, while others take its slots.
-    mesh.takes = Box::new(move |sent: &Sent| [sent.from, sent.to].contains(&leaving));
-    mesh.show(&[heir, third], &[heir, third], &[]);
-    mesh.publish(leaving, news(), 1);
-    mesh.run(1_500);
-    mesh.takes = Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Pull { .. }));
-    mesh.show(&[leaving, heir, third], &[heir, third], &[leaving]);
-    mesh.tell(leaving, Event::Leave);
-    mesh.sent.clear();
-    mesh.run(900);
-    let pulls = mesh.sent.iter().filter(|(_, sent)| matches!(sent.frame, PeerFrame::Pull { .. }));
+    cluster.should_drop = Box::new(move |sent: &Sent| [sent.from, sent.to].contains(&leaving));
+    cluster.set_view(&[successor, third], &[successor, third], &[]);
+    cluster.publish(leaving, news_channel(), 1);
+    cluster.run(1_500);
+    cluster.should_drop = Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Pull { .. }));
+    cluster.set_view(&[leaving, successor, third], &[successor, third], &[leaving]);
+    cluster.dispatch(leaving, Event::Leave);
+    cluster.sent.clear();
+    cluster.run(900);
+    let pulls =
+        cluster.sent.iter().filter(|(_, sent)| matches!(sent.frame, PeerFrame::Pull { .. }));
     assert_eq!(pulls.count(), 1);
 }
 
 /// A single node that holds two slots. Each is several times as large as what may be on its way at once.
-fn much() -> (Mesh, Incarnation, [Slot; 2]) {
-    let (mut mesh, node) = (Mesh::new(1), Incarnation(1));
-    let one = news().slot(SLOTS);
+fn node_with_large_slots() -> (Cluster, Incarnation, [Slot; 2]) {
+    let (mut cluster, node) = (Cluster::new(1), Incarnation(1));
+    let one = news_channel().slot(SLOTS);
     let mut others = (0..).map(|number| channel(&format!("news{number}")));
     let other = others.find(|channel| channel.slot(SLOTS) != one).expect("sixteen slots");
     let slots = [one, other.slot(SLOTS)];
-    for channel in [news(), other] {
+    for channel in [news_channel(), other] {
         for _ in 0..3 * PARTS_IN_FLIGHT {
-            mesh.publish(node, channel.clone(), COPY_BYTES);
+            cluster.publish(node, channel.clone(), SNAPSHOT_PART_BYTES);
         }
     }
-    (mesh, node, slots)
+    (cluster, node, slots)
 }
 
 fn pull(pull: u64, slot: Slot) -> Event {
@@ -401,50 +428,54 @@ fn pull(pull: u64, slot: Slot) -> Event {
     Event::Frames { from: Incarnation(7), frames: vec![frame] }
 }
 
-impl Mesh {
+impl Cluster {
     /// How many parts of a copy were sent.
-    fn parts_of(&self, number: u64) -> u64 {
-        let of =
+    fn chunks_sent(&self, number: u64) -> u64 {
+        let matches_pull =
             |sent: &Sent| matches!(sent.frame, PeerFrame::Pulled { pull, .. } if pull == number);
-        self.sent.iter().filter(|(_, sent)| of(sent)).count() as u64
+        self.sent.iter().filter(|(_, sent)| matches_pull(sent)).count() as u64
     }
 }
 
 #[test]
-fn all_copies_for_one_node_share_a_budget() {
-    let (mut mesh, node, [one, other]) = much();
-    mesh.tell(node, pull(1, one));
-    mesh.tell(node, pull(2, other));
-    assert_eq!((mesh.parts_of(1), mesh.parts_of(2)), (PARTS_IN_FLIGHT, 0));
+fn all_snapshot_transfers_to_one_node_share_a_budget() {
+    let (mut cluster, node, [one, other]) = node_with_large_slots();
+    cluster.dispatch(node, pull(1, one));
+    cluster.dispatch(node, pull(2, other));
+    assert_eq!((cluster.chunks_sent(1), cluster.chunks_sent(2)), (PARTS_IN_FLIGHT, 0));
 }
 
 #[test]
-fn the_room_of_a_copy_that_nobody_takes_goes_to_the_next() {
-    let (mut mesh, node, [one, other]) = much();
-    mesh.tell(node, pull(1, one));
-    mesh.run(3_000);
-    mesh.tell(node, pull(2, other));
-    mesh.run(3_000);
-    assert_eq!(mesh.parts_of(2), PARTS_IN_FLIGHT);
+fn the_budget_of_a_stalled_snapshot_transfer_goes_to_the_next_one() {
+    let (mut cluster, node, [one, other]) = node_with_large_slots();
+    cluster.dispatch(node, pull(1, one));
+    cluster.run(3_000);
+    cluster.dispatch(node, pull(2, other));
+    cluster.run(3_000);
+    assert_eq!(cluster.chunks_sent(2), PARTS_IN_FLIGHT);
 }
 
 #[test]
-fn a_publication_was_taken_though_its_history_was_removed_and_another_node_owns_it() {
-    let mut mesh = Mesh::new(4);
-    let [owner, follower, heir, gateway] = mesh.roles()[..] else { panic!("four nodes") };
-    let all = [owner, follower, heir, gateway];
-    mesh.show(&all, &[owner, follower, gateway], &[heir]);
-    mesh.run(1_000);
+fn a_publication_is_acknowledged_after_history_removal_and_an_owner_change() {
+    let mut cluster = Cluster::new(4);
+    let [owner, follower, successor, gateway] = cluster.roles()[..] else { panic!("four nodes") };
+    let all = [owner, follower, successor, gateway];
+    cluster.set_view(&all, &[owner, follower, gateway], &[successor]);
+    cluster.run(1_000);
     // The owner takes both, and its answers are lost.
-    mesh.takes = Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Result { .. }));
-    let published = mesh.publish(gateway, news(), 1);
-    let removed = mesh.ask(gateway, news(), Ask::Operation(Body::RemoveHistory));
-    mesh.run(200);
-    assert!(!mesh.is_published(published) && mesh.held_by(owner) == 0);
-    mesh.takes = Box::new(|_| false);
-    mesh.show(&all, &[heir, gateway], &[owner, follower]);
-    mesh.run(2_500);
-    assert_eq!(mesh.owners(), [heir]);
-    assert!(mesh.is_published(published), "{:?}", mesh.replies.get(&published));
-    assert!(matches!(mesh.replies.get(&removed), Some(Reply::Changed { .. })));
+    cluster.should_drop = Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Result { .. }));
+    let published = cluster.publish(gateway, news_channel(), 1);
+    let removed = cluster.request(
+        gateway,
+        news_channel(),
+        RequestKind::Operation(OperationBody::RemoveHistory),
+    );
+    cluster.run(200);
+    assert!(!cluster.is_published(published) && cluster.stored_on(owner) == 0);
+    cluster.should_drop = Box::new(|_| false);
+    cluster.set_view(&all, &[successor, gateway], &[owner, follower]);
+    cluster.run(2_500);
+    assert_eq!(cluster.owners(), [successor]);
+    assert!(cluster.is_published(published), "{:?}", cluster.replies.get(&published));
+    assert!(matches!(cluster.replies.get(&removed), Some(Reply::Changed { .. })));
 }

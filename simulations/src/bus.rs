@@ -3,54 +3,54 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use orbweb::bus::switchboard::BusLetter;
+use orbweb::bus::router::BusPacket;
 use orbweb::protocol::ids::Incarnation;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-use crate::checkers::messages::MessageLedger;
+use crate::checkers::bus_messages::MessageChecker;
 use crate::outcome::Outcome;
 use crate::world::timeline::Timeline;
 
 mod faults;
+mod network;
 mod processes;
-mod weather;
 
+use network::BusNetwork;
 use processes::BusNode;
-use weather::BusWeather;
 
 /// Virtual milliseconds between two steps.
 const STEP_MS: u64 = 25;
 /// After the last fault has ended, everything has arrived within this time.
-const REST_MS: u64 = 10_000;
+const SETTLE_MS: u64 = 10_000;
 
 /// Sizes and rates of one run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BusPlan {
+pub(crate) struct BusConfig {
     nodes: usize,
-    faulty_ms: u64,
+    fault_phase_ms: u64,
     latency_ms: u64,
-    fault_every_ms: u64,
+    fault_interval_ms: u64,
     /// The pause between two things that the processes of a node do.
-    act_every_ms: u64,
+    operation_interval_ms: u64,
     /// Whether a fault may last so long that nodes give each other up.
     has_long_faults: bool,
     /// Whether publishers fill the memory of their nodes.
     has_floods: bool,
 }
 
-impl BusPlan {
-    pub(crate) fn draw(seed: u64) -> Self {
-        let mut random = StdRng::seed_from_u64(seed ^ 0xb05);
+impl BusConfig {
+    pub(crate) fn from_seed(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed ^ 0xb05);
         Self {
-            nodes: random.random_range(2..=4),
-            faulty_ms: random.random_range(8_000..20_000),
-            latency_ms: random.random_range(1..60),
-            fault_every_ms: random.random_range(1_500..8_000),
-            act_every_ms: random.random_range(50..400),
-            has_long_faults: random.random_bool(0.25),
-            has_floods: random.random_bool(0.15),
+            nodes: rng.random_range(2..=4),
+            fault_phase_ms: rng.random_range(8_000..20_000),
+            latency_ms: rng.random_range(1..60),
+            fault_interval_ms: rng.random_range(1_500..8_000),
+            operation_interval_ms: rng.random_range(50..400),
+            has_long_faults: rng.random_bool(0.25),
+            has_floods: rng.random_bool(0.15),
         }
     }
 }
@@ -58,60 +58,60 @@ impl BusPlan {
 /// Something that happens at its time.
 #[derive(Debug)]
 enum BusEvent {
-    Letter {
+    Packet {
         from: Incarnation,
         to: Incarnation,
-        letter: bytes::Bytes,
+        packet: bytes::Bytes,
     },
     /// Membership at one node changes its mind about another.
-    Sight {
+    MembershipChange {
         at: Incarnation,
-        of: Incarnation,
-        lives: bool,
+        peer: Incarnation,
+        is_alive: bool,
     },
 }
 
 struct BusWorld {
-    plan: BusPlan,
-    random: StdRng,
+    config: BusConfig,
+    rng: StdRng,
     timeline: Timeline,
-    began: Instant,
+    started_at: Instant,
     now: u64,
     /// Processes act until the last fault has ended and some time has passed.
     busy_until: u64,
     nodes: BTreeMap<Incarnation, BusNode>,
-    weather: BusWeather,
+    network: BusNetwork,
     /// By time, and in the order in which they were caused.
     events: BTreeMap<(u64, u64), BusEvent>,
     /// Numbers events, subscribers and messages.
-    count: u64,
-    ledger: MessageLedger,
+    last_id: u64,
+    checker: MessageChecker,
     outcome: Outcome,
 }
 
 /// Runs one seed.
 pub(crate) fn run(seed: u64, timeline: Timeline) -> anyhow::Result<Outcome> {
-    let plan = BusPlan::draw(seed);
+    let config = BusConfig::from_seed(seed);
     let mut world = BusWorld {
-        plan,
-        random: StdRng::seed_from_u64(seed),
+        config,
+        rng: StdRng::seed_from_u64(seed),
         timeline,
-        began: Instant::now(),
+        started_at: Instant::now(),
         now: 0,
-        busy_until: plan.faulty_ms,
+        busy_until: config.fault_phase_ms,
         nodes: BTreeMap::new(),
-        weather: BusWeather::default(),
+        network: BusNetwork::default(),
         events: BTreeMap::new(),
-        count: 0,
-        ledger: MessageLedger::default(),
+        last_id: 0,
+        checker: MessageChecker::default(),
         outcome: Outcome { runs: 1, ..Outcome::default() },
     };
-    (0..plan.nodes).for_each(|_| world.join());
-    while world.now < world.busy_until + REST_MS {
+    (0..config.nodes).for_each(|_| world.join());
+    while world.now < world.busy_until + SETTLE_MS {
         world.now += STEP_MS;
         world.step()?;
     }
-    world.ledger.check_all_came()?;
+    world.checker.check_all_delivered()?;
     let BusWorld { mut outcome, timeline, now, .. } = world;
     (outcome.virtual_ms, outcome.fingerprint) = (now, timeline.fingerprint());
     Ok(outcome)
@@ -119,19 +119,20 @@ pub(crate) fn run(seed: u64, timeline: Timeline) -> anyhow::Result<Outcome> {
 
 impl BusWorld {
     fn step(&mut self) -> anyhow::Result<()> {
-        if self.now < self.plan.faulty_ms && self.happens_every(self.plan.fault_every_ms) {
-            self.cause_fault();
+        if self.now < self.config.fault_phase_ms && self.occurs_every(self.config.fault_interval_ms)
+        {
+            self.inject_fault();
         }
         while let Some(entry) = self.events.first_entry().filter(|it| it.key().0 <= self.now) {
             let event = entry.remove();
             self.handle(event)?;
         }
-        for id in self.ids() {
+        for id in self.node_ids() {
             if self.now < self.busy_until {
-                self.act(id)?;
+                self.run_workload(id)?;
             }
-            self.send_letters(id)?;
-            self.end_waits(id)?;
+            self.send_packets(id)?;
+            self.complete_waits(id)?;
         }
         Ok(())
     }
@@ -139,65 +140,70 @@ impl BusWorld {
     fn handle(&mut self, event: BusEvent) -> anyhow::Result<()> {
         let now = self.instant();
         match event {
-            BusEvent::Sight { at, of, lives } => {
+            BusEvent::MembershipChange { at, peer, is_alive } => {
                 if !self.nodes.contains_key(&at) {
                     return Ok(());
                 }
                 // A round that has ended in this step couldn't ask a node that is seen only now.
-                self.end_waits(at)?;
-                let lives = lives && self.nodes.contains_key(&of);
-                self.node(at).see(of, lives, now);
-                let verb = if lives { "sees" } else { "misses" };
-                self.tell(format_args!("{at:?} {verb} {of:?}"));
+                self.complete_waits(at)?;
+                let is_alive = is_alive && self.nodes.contains_key(&peer);
+                self.node(at).set_peer_alive(peer, is_alive, now);
+                let verb = if is_alive { "sees" } else { "misses" };
+                self.log(format_args!("{at:?} {verb} {peer:?}"));
                 Ok(())
             }
-            BusEvent::Letter { from, to, letter } => {
+            BusEvent::Packet { from, to, packet } => {
                 let Some(node) = self.nodes.get_mut(&to) else { return Ok(()) };
-                node.board.hear(from, BusLetter::decode(&letter)?, now, &mut self.ledger);
-                self.ledger.verdict()
+                node.router.handle_packet(
+                    from,
+                    BusPacket::decode(&packet)?,
+                    now,
+                    &mut self.checker,
+                );
+                self.checker.take_violation()
             }
         }
     }
 
-    fn send_letters(&mut self, from: Incarnation) -> anyhow::Result<()> {
+    fn send_packets(&mut self, from: Incarnation) -> anyhow::Result<()> {
         let now = self.instant();
         // The shipped task sleeps while the switchboard isn't busy.
-        let Some(node) = self.nodes.get_mut(&from).filter(|it| it.board.is_busy()) else {
+        let Some(node) = self.nodes.get_mut(&from).filter(|it| it.router.has_pending_work()) else {
             return Ok(());
         };
-        for (to, letter) in node.board.letters(now) {
-            let letter = letter.encode()?;
-            let leaves_at = self.now + self.plan.latency_ms;
-            for at in self.weather.arrivals(from, to, leaves_at, &mut self.random) {
-                self.later(at, BusEvent::Letter { from, to, letter: letter.clone() });
+        for (to, packet) in node.router.poll_packets(now) {
+            let packet = packet.encode()?;
+            let arrives_at = self.now + self.config.latency_ms;
+            for at in self.network.arrivals(from, to, arrives_at, &mut self.rng) {
+                self.schedule(at, BusEvent::Packet { from, to, packet: packet.clone() });
             }
         }
         Ok(())
     }
 
-    fn later(&mut self, at: u64, event: BusEvent) {
-        let number = self.next_number();
+    fn schedule(&mut self, at: u64, event: BusEvent) {
+        let number = self.next_id();
         self.events.insert((at, number), event);
     }
 
-    fn next_number(&mut self) -> u64 {
-        self.count += 1;
-        self.count
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn ids(&self) -> Vec<Incarnation> {
+    fn node_ids(&self) -> Vec<Incarnation> {
         self.nodes.keys().copied().collect()
     }
 
     fn instant(&self) -> Instant {
-        self.began + Duration::from_millis(self.now)
+        self.started_at + Duration::from_millis(self.now)
     }
 
-    fn happens_every(&mut self, pause_ms: u64) -> bool {
-        self.random.random_range(0..pause_ms) < STEP_MS
+    fn occurs_every(&mut self, interval_ms: u64) -> bool {
+        self.rng.random_range(0..interval_ms) < STEP_MS
     }
 
-    fn tell(&self, event: std::fmt::Arguments<'_>) {
-        self.timeline.tell(self.now, event);
+    fn log(&self, event: std::fmt::Arguments<'_>) {
+        self.timeline.log(self.now, event);
     }
 }

@@ -14,9 +14,9 @@ struct File {
     /// So many bytes outlive a power loss.
     synced: usize,
     /// The same, if the power is lost while the last sync is under way.
-    before: usize,
+    synced_before: usize,
     /// Bytes that were cut off its end. Until that is synced, a power loss may bring some of them back.
-    cut: Vec<u8>,
+    truncated: Vec<u8>,
 }
 
 /// A fault that a disk has until it is mended.
@@ -40,16 +40,16 @@ struct State {
     /// Deleted files that a power loss may bring back.
     deleted: BTreeMap<u64, File>,
     /// Whether the last sync is over. What the node did after it, such as deleting files, came later.
-    settled: bool,
+    sync_completed: bool,
     /// How many more bytes it takes; `None` = any number.
-    room: Option<usize>,
+    free_bytes: Option<usize>,
     fault: Option<Fault>,
 }
 
 impl State {
     /// Fails if the disk has one of these faults.
-    fn allow(&self, but: &[Fault]) -> io::Result<()> {
-        match self.fault.filter(|fault| but.contains(fault)) {
+    fn fail_on(&self, faults: &[Fault]) -> io::Result<()> {
+        match self.fault.filter(|fault| faults.contains(fault)) {
             None => Ok(()),
             Some(Fault::Full) => Err(io::ErrorKind::StorageFull.into()),
             Some(Fault::ReadOnly) => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
@@ -68,20 +68,20 @@ impl Disk {
     }
 
     /// The last sync is over.
-    pub(crate) fn settle(&self) {
+    pub(crate) fn complete_sync(&self) {
         let mut state = self.state();
-        state.files.values_mut().for_each(|file| file.before = file.synced);
-        state.settled = true;
+        state.files.values_mut().for_each(|file| file.synced_before = file.synced);
+        state.sync_completed = true;
     }
 
     /// Another disk with the same content.
-    pub(crate) fn copy(&self) -> Self {
+    pub(crate) fn snapshot(&self) -> Self {
         Self(Arc::new(Mutex::new(self.state().clone())))
     }
 
     /// Takes so many bytes from now on, and then fails; `None` = it never does.
-    pub(crate) fn set_room(&self, room: Option<usize>) {
-        self.state().room = room;
+    pub(crate) fn set_free_bytes(&self, free_bytes: Option<usize>) {
+        self.state().free_bytes = free_bytes;
     }
 
     /// Gives it a fault, or mends it.
@@ -98,29 +98,29 @@ impl Disk {
     }
 
     /// Loses what wasn't synced, from any byte on.
-    pub(crate) fn lose_power(&self, random: &mut StdRng) {
-        let State { files, deleted, room, settled, .. } = &mut *self.state();
+    pub(crate) fn lose_power(&self, rng: &mut StdRng) {
+        let State { files, deleted, free_bytes, sync_completed, .. } = &mut *self.state();
         for (number, file) in std::mem::take(deleted) {
-            if !*settled || random.random_bool(0.5) {
+            if !*sync_completed || rng.random_bool(0.5) {
                 files.insert(number, file);
             }
         }
         for file in files.values_mut() {
-            file.bytes.append(&mut file.cut);
-            let kept = random.random_range(file.before..=file.bytes.len());
-            file.bytes.truncate(kept);
-            (file.synced, file.before) = (kept, kept);
+            file.bytes.append(&mut file.truncated);
+            let length = rng.random_range(file.synced_before..=file.bytes.len());
+            file.bytes.truncate(length);
+            (file.synced, file.synced_before) = (length, length);
         }
-        *room = None;
+        *free_bytes = None;
     }
 
     /// Changes one bit of one file.
-    pub(crate) fn flip(&self, random: &mut StdRng) {
+    pub(crate) fn flip_bit(&self, rng: &mut StdRng) {
         let files = &mut self.state().files;
-        let at = random.random_range(0..files.len().max(1));
+        let at = rng.random_range(0..files.len().max(1));
         if let Some(file) = files.values_mut().nth(at).filter(|file| !file.bytes.is_empty()) {
-            let at = random.random_range(0..file.bytes.len());
-            file.bytes[at] ^= 1 << random.random_range(0..8);
+            let at = rng.random_range(0..file.bytes.len());
+            file.bytes[at] ^= 1 << rng.random_range(0..8);
         }
     }
 }
@@ -137,56 +137,56 @@ impl LogFiles for Disk {
 
     fn create(&mut self, number: u64) -> io::Result<()> {
         let mut state = self.state();
-        state.allow(&[Fault::ReadOnly])?;
+        state.fail_on(&[Fault::ReadOnly])?;
         state.files.insert(number, File::default());
         Ok(())
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state();
-        state.allow(&[Fault::ReadOnly, Fault::Full])?;
-        let State { files, room, .. } = &mut *state;
-        let taken = room.map_or(bytes.len(), |room| room.min(bytes.len()));
+        state.fail_on(&[Fault::ReadOnly, Fault::Full])?;
+        let State { files, free_bytes, .. } = &mut *state;
+        let written = free_bytes.map_or(bytes.len(), |free_bytes| free_bytes.min(bytes.len()));
         let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;
-        last.get_mut().bytes.extend_from_slice(&bytes[..taken]);
-        *room = room.map(|room| room - taken);
-        if taken < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        last.get_mut().bytes.extend_from_slice(&bytes[..written]);
+        *free_bytes = free_bytes.map(|free_bytes| free_bytes - written);
+        if written < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn sync(&mut self) -> io::Result<()> {
         let mut state = self.state();
-        state.allow(&[Fault::ReadOnly, Fault::Broken])?;
+        state.fail_on(&[Fault::ReadOnly, Fault::Broken])?;
         if state.fault.take_if(|fault| *fault == Fault::BrokenOnce).is_some() {
             return Err(io::Error::other("this sync fails"));
         }
-        let State { files, deleted, settled, .. } = &mut *state;
+        let State { files, deleted, sync_completed, .. } = &mut *state;
         let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;
         last.get_mut().synced = last.get().bytes.len();
         deleted.clear();
-        *settled = false;
+        *sync_completed = false;
         Ok(())
     }
 
-    fn cut(&mut self, number: u64, bytes: u64) -> io::Result<()> {
+    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()> {
         let mut state = self.state();
-        state.allow(&[Fault::ReadOnly])?;
+        state.fail_on(&[Fault::ReadOnly])?;
         let file = state.files.get_mut(&number).ok_or(io::ErrorKind::NotFound)?;
-        file.cut = file.bytes.split_off(file.bytes.len().min(bytes as usize));
+        file.truncated = file.bytes.split_off(file.bytes.len().min(bytes as usize));
         Ok(())
     }
 
     fn sync_file(&mut self, number: u64) -> io::Result<()> {
         let mut state = self.state();
-        state.allow(&[Fault::ReadOnly, Fault::Broken])?;
+        state.fail_on(&[Fault::ReadOnly, Fault::Broken])?;
         let file = state.files.get_mut(&number).ok_or(io::ErrorKind::NotFound)?;
         file.synced = file.bytes.len();
-        file.cut.clear();
+        file.truncated.clear();
         Ok(())
     }
 
     fn delete(&mut self, number: u64) -> io::Result<()> {
         let mut state = self.state();
-        state.allow(&[Fault::ReadOnly])?;
+        state.fail_on(&[Fault::ReadOnly])?;
         let State { files, deleted, .. } = &mut *state;
         deleted.extend(files.remove(&number).map(|file| (number, file)));
         Ok(())

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use orbweb::ownership::outlook::Outlook;
 use orbweb::ownership::placement::Placement;
-use orbweb::ownership::serving::{Serving, ServingGate, Sight};
+use orbweb::ownership::serving::{Observation, Serving, ServingGate};
+use orbweb::ownership::state::ClusterState;
 use orbweb::ownership::view::{Member, View};
 use orbweb::protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb::protocol::time::Millis;
@@ -15,7 +15,7 @@ use orbweb::protocol::time::Millis;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum State {
     /// Back after a pause, and not in the view again yet.
-    Away,
+    Resuming,
     Joining,
     Up,
     Leaving,
@@ -24,7 +24,7 @@ pub(crate) enum State {
 
 /// A node as others may see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct MemberInfo {
     pub(crate) id: NodeId,
     pub(crate) state: State,
     /// The number of copies that it is set to.
@@ -33,96 +33,100 @@ pub(crate) struct Seen {
 
 /// How many nodes are to hold each slot, for a node that sees these nodes: the least number that a living one is
 /// set to. Joining nodes count only if there are no others.
-pub(crate) fn copies(seen: &[Seen]) -> u8 {
-    let least = |joins: bool| {
-        let living = seen.iter().filter(|seen| seen.state != State::Dead);
-        let living = living.filter(|seen| (seen.state == State::Joining) == joins);
-        living.map(|seen| seen.copies).min()
+pub(crate) fn replication_factor(members: &[MemberInfo]) -> u8 {
+    let min_copies = |is_joining: bool| {
+        let alive = members.iter().filter(|members| members.state != State::Dead);
+        let alive = alive.filter(|members| (members.state == State::Joining) == is_joining);
+        alive.map(|members| members.copies).min()
     };
-    least(false).or_else(|| least(true)).unwrap_or(1)
+    min_copies(false).or_else(|| min_copies(true)).unwrap_or(1)
 }
 
 /// The view of a node that sees these nodes.
-pub(crate) fn view(seen: &[Seen]) -> View {
-    let up = seen.iter().filter(|s| s.state == State::Up);
-    View::new(up.map(|seen| Member { id: seen.id.clone(), weight: 1 }))
+pub(crate) fn view(members: &[MemberInfo]) -> View {
+    let up = members.iter().filter(|s| s.state == State::Up);
+    View::new(up.map(|members| Member { id: members.id.clone(), weight: 1 }))
 }
 
 /// The names of those among these nodes that leave.
-pub(crate) fn leaving(seen: &[Seen]) -> Vec<NodeName> {
-    seen.iter().filter(|s| s.state == State::Leaving).map(|s| s.id.name.clone()).collect()
+pub(crate) fn leaving(members: &[MemberInfo]) -> Vec<NodeName> {
+    members.iter().filter(|s| s.state == State::Leaving).map(|s| s.id.name.clone()).collect()
 }
 
 /// Whether a node that sees these nodes may serve, by the gate that nodes ship with.
 pub(crate) fn serving(
     gate: &mut ServingGate,
-    seen: &[Seen],
+    members: &[MemberInfo],
     (me, seeded): (&NodeId, bool),
     (repaired, stalled, majority): (bool, bool, bool),
     now: Millis,
 ) -> Serving {
-    let leaving = leaving(seen);
-    let linked = seen.iter().any(|s| s.id != *me && s.state != State::Dead);
-    let view = view(seen);
-    let (copies, view, leaving) = (copies(seen), &view, &leaving[..]);
-    let joining = seen.iter().filter(|s| s.state == State::Joining);
+    let leaving = leaving(members);
+    let linked = members.iter().any(|s| s.id != *me && s.state != State::Dead);
+    let view = view(members);
+    let (copies, view, leaving) = (replication_factor(members), &view, &leaving[..]);
+    let joining = members.iter().filter(|s| s.state == State::Joining);
     let joining: Vec<Member> = joining.map(|s| Member { id: s.id.clone(), weight: 1 }).collect();
     gate.observe(
         now,
-        Sight {
+        Observation {
             copies,
             view,
             joining: &joining,
-            seeded,
-            linked,
+            has_seeds: seeded,
+            has_link: linked,
             stalled,
-            repaired,
-            majority,
+            fully_replicated: repaired,
+            has_majority: majority,
             leaving,
         },
     )
 }
 
 /// The outlook of a node that sees these nodes.
-pub(crate) fn outlook(seen: &[Seen], slots: u16, serving: Serving) -> Arc<Outlook> {
-    let member = |seen: &Seen| Member { id: seen.id.clone(), weight: 1 };
-    let of = |state: State| seen.iter().filter(move |s| s.state == state);
-    let view = view(seen);
-    let joining: Vec<Member> = of(State::Joining).map(member).collect();
+pub(crate) fn cluster_state(
+    members: &[MemberInfo],
+    slots: u16,
+    serving: Serving,
+) -> Arc<ClusterState> {
+    let member = |members: &MemberInfo| Member { id: members.id.clone(), weight: 1 };
+    let in_state = |state: State| members.iter().filter(move |s| s.state == state);
+    let view = view(members);
+    let joining: Vec<Member> = in_state(State::Joining).map(member).collect();
     let planned = View::new(view.members().iter().cloned().chain(joining.iter().cloned()));
-    let living = seen.iter().filter(|s| s.state != State::Dead);
-    Arc::new(Outlook {
+    let alive = members.iter().filter(|s| s.state != State::Dead);
+    Arc::new(ClusterState {
         has_older_nodes: false,
-        names: living.map(|seen| (seen.id.incarnation, seen.id.name.clone())).collect(),
-        dead: of(State::Dead).map(|seen| seen.id.incarnation).collect(),
+        names: alive.map(|members| (members.id.incarnation, members.id.name.clone())).collect(),
+        dead: in_state(State::Dead).map(|members| members.id.incarnation).collect(),
         memberships: None,
         absent: Vec::new(),
         placement: placement(&view, slots),
         planned: placement(&planned, slots),
         joining,
-        live: seen.iter().filter(|s| s.state != State::Dead).map(|s| s.id.incarnation).collect(),
-        copies: copies(seen),
+        live: members.iter().filter(|s| s.state != State::Dead).map(|s| s.id.incarnation).collect(),
+        copies: replication_factor(members),
         serving,
         view,
     })
 }
 
 /// How many placements are kept: nodes see the same views, one after the other.
-const KEPT: usize = 16;
+const PLACEMENT_CACHE_LEN: usize = 16;
 
 /// The placement of a view. Computes it only if it isn't kept from an earlier call.
 fn placement(view: &View, slots: u16) -> Arc<Placement> {
     thread_local! {
-        static LAST: RefCell<VecDeque<(u64, u16, Arc<Placement>)>> = RefCell::default();
+        static CACHE: RefCell<VecDeque<(u64, u16, Arc<Placement>)>> = RefCell::default();
     }
     let hash = view.hash();
-    LAST.with_borrow_mut(|last| {
-        if let Some((.., known)) = last.iter().find(|(h, s, _)| (*h, *s) == (hash, slots)) {
-            return known.clone();
+    CACHE.with_borrow_mut(|cache| {
+        if let Some((.., cached)) = cache.iter().find(|(h, s, _)| (*h, *s) == (hash, slots)) {
+            return cached.clone();
         }
         let computed = Arc::new(Placement::compute(view, slots));
-        last.push_front((hash, slots, computed.clone()));
-        last.truncate(KEPT);
+        cache.push_front((hash, slots, computed.clone()));
+        cache.truncate(PLACEMENT_CACHE_LEN);
         computed
     })
 }

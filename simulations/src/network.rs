@@ -10,21 +10,21 @@ use rand::rngs::StdRng;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::peer::{Lane, PeerFrame};
 
-use crate::options::Swarm;
+use crate::options::RunConfig;
 
 /// Most frames fit into this.
-const USUAL_BYTES: usize = 256;
+const INITIAL_CAPACITY: usize = 256;
 
 /// A frame on its way.
 #[derive(Clone)]
-pub(crate) struct Flight {
+pub(crate) struct InFlightFrame {
     pub(crate) from: Incarnation,
     pub(crate) to: Incarnation,
     pub(crate) lane: Lane,
     bytes: Vec<u8>,
 }
 
-impl Flight {
+impl InFlightFrame {
     pub(crate) fn frame(&self) -> anyhow::Result<PeerFrame> {
         PeerFrame::decode(&self.bytes).context("a frame that was encoded can be decoded")
     }
@@ -34,7 +34,7 @@ impl Flight {
     }
 }
 
-impl fmt::Debug for Flight {
+impl fmt::Debug for InFlightFrame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} -> {:?} {:?}", self.from, self.to, self.frame().map_err(|_| fmt::Error)?)
     }
@@ -42,60 +42,60 @@ impl fmt::Debug for Flight {
 
 /// See the module.
 pub(crate) struct Network {
-    swarm: Swarm,
+    config: RunConfig,
     healed: bool,
-    arrivals: BTreeMap<(Incarnation, Incarnation, Lane), u64>,
-    cut: BTreeSet<(Incarnation, Incarnation)>,
-    mute: BTreeSet<Incarnation>,
-    deaf: BTreeSet<Incarnation>,
+    last_arrival: BTreeMap<(Incarnation, Incarnation, Lane), u64>,
+    cut_links: BTreeSet<(Incarnation, Incarnation)>,
+    outbound_blocked: BTreeSet<Incarnation>,
+    inbound_blocked: BTreeSet<Incarnation>,
     isolated: BTreeSet<Incarnation>,
     /// The part of the network that each node is in; 0 if it isn't listed.
-    parts: BTreeMap<Incarnation, usize>,
-    harm: Harm,
+    sides: BTreeMap<Incarnation, usize>,
+    stats: FaultStats,
 }
 
 /// How many frames faults have hit.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Harm {
+pub(crate) struct FaultStats {
     /// Frames lost by chance, on a cut link or with a dead node. Frames that mute and deaf nodes lose don't
     /// count.
     pub(crate) lost: u64,
-    pub(crate) twice: u64,
+    pub(crate) duplicated: u64,
     /// Frames that overtook those before them.
-    pub(crate) overtook: u64,
+    pub(crate) reordered: u64,
 }
 
 impl Network {
-    pub(crate) fn new(swarm: Swarm) -> Self {
+    pub(crate) fn new(config: RunConfig) -> Self {
         Self {
-            swarm,
+            config,
             healed: false,
-            arrivals: BTreeMap::new(),
-            cut: BTreeSet::new(),
-            mute: BTreeSet::new(),
-            deaf: BTreeSet::new(),
+            last_arrival: BTreeMap::new(),
+            cut_links: BTreeSet::new(),
+            outbound_blocked: BTreeSet::new(),
+            inbound_blocked: BTreeSet::new(),
             isolated: BTreeSet::new(),
-            parts: BTreeMap::new(),
-            harm: Harm::default(),
+            sides: BTreeMap::new(),
+            stats: FaultStats::default(),
         }
     }
 
     /// Cuts one direction of a link, which then loses everything, or mends it.
-    pub(crate) fn cut(&mut self, from: Incarnation, to: Incarnation, cut: bool) {
+    pub(crate) fn set_cut(&mut self, from: Incarnation, to: Incarnation, cut: bool) {
         if cut {
-            self.cut.insert((from, to))
+            self.cut_links.insert((from, to))
         } else {
-            self.cut.remove(&(from, to))
+            self.cut_links.remove(&(from, to))
         };
     }
 
     /// The directions of links that lose everything.
     pub(crate) fn cuts(&self) -> &BTreeSet<(Incarnation, Incarnation)> {
-        &self.cut
+        &self.cut_links
     }
 
     /// Cuts a node off from all others, or connects it again.
-    pub(crate) fn isolate(&mut self, node: Incarnation, isolated: bool) {
+    pub(crate) fn set_isolated(&mut self, node: Incarnation, isolated: bool) {
         if isolated {
             self.isolated.insert(node);
         } else {
@@ -109,45 +109,45 @@ impl Network {
     }
 
     /// Puts a node into a part of the network. Nothing passes between different parts.
-    pub(crate) fn place(&mut self, node: Incarnation, part: usize) {
-        self.parts.insert(node, part);
+    pub(crate) fn set_side(&mut self, node: Incarnation, side: usize) {
+        self.sides.insert(node, side);
     }
 
     /// Whether two nodes are in different parts.
-    pub(crate) fn are_apart(&self, one: Incarnation, other: Incarnation) -> bool {
-        self.parts.get(&one).unwrap_or(&0) != self.parts.get(&other).unwrap_or(&0)
+    pub(crate) fn are_partitioned(&self, one: Incarnation, other: Incarnation) -> bool {
+        self.sides.get(&one).unwrap_or(&0) != self.sides.get(&other).unwrap_or(&0)
     }
 
     /// From now on, everything that this node sends is lost.
-    pub(crate) fn mute(&mut self, node: Incarnation) {
-        self.mute.insert(node);
+    pub(crate) fn block_outbound(&mut self, node: Incarnation) {
+        self.outbound_blocked.insert(node);
     }
 
     /// From now on, everything that is sent to this node is lost.
-    pub(crate) fn deafen(&mut self, node: Incarnation) {
-        self.deaf.insert(node);
+    pub(crate) fn block_inbound(&mut self, node: Incarnation) {
+        self.inbound_blocked.insert(node);
     }
 
-    pub(crate) fn is_deaf(&self, node: Incarnation) -> bool {
-        self.deaf.contains(&node)
+    pub(crate) fn is_inbound_blocked(&self, node: Incarnation) -> bool {
+        self.inbound_blocked.contains(&node)
     }
 
     /// Counts frames that were lost on their way.
-    pub(crate) fn lose(&mut self, frames: usize) {
-        self.harm.lost += frames as u64;
+    pub(crate) fn count_lost(&mut self, frames: usize) {
+        self.stats.lost += frames as u64;
     }
 
-    pub(crate) fn harm(&self) -> Harm {
-        self.harm
+    pub(crate) fn stats(&self) -> FaultStats {
+        self.stats
     }
 
     /// Ends the faults, so copies are no longer slow. Returns by when the frames on their way must arrive.
     pub(crate) fn heal(&mut self, now: u64) -> u64 {
         self.healed = true;
-        let soon = now + self.swarm.latency_ms.max(1);
-        let bulk = self.arrivals.iter_mut().filter(|((.., lane), _)| *lane == Lane::Bulk);
-        bulk.for_each(|(_, last)| *last = soon.min(*last));
-        soon
+        let deadline = now + self.config.latency_ms.max(1);
+        let bulk = self.last_arrival.iter_mut().filter(|((.., lane), _)| *lane == Lane::Bulk);
+        bulk.for_each(|(_, last)| *last = deadline.min(*last));
+        deadline
     }
 
     /// Sends a frame. Returns when it arrives, once or twice; nothing if it is lost.
@@ -156,36 +156,42 @@ impl Network {
         (from, to, lane): (Incarnation, Incarnation, Lane),
         frame: &PeerFrame,
         now: u64,
-        random: &mut StdRng,
-    ) -> anyhow::Result<Vec<(u64, Flight)>> {
-        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        rng: &mut StdRng,
+    ) -> anyhow::Result<Vec<(u64, InFlightFrame)>> {
+        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
         frame.encode(&mut bytes).context("a frame can be encoded")?;
-        let delay = random.random_range(1..=self.swarm.latency_ms.max(1));
-        let mut happens = |rate: u32| !self.healed && random.random_range(0..10_000) < rate;
-        let lost = happens(self.swarm.loss);
-        let (overtakes, twice) = (happens(self.swarm.overtaking), happens(self.swarm.twice));
-        if self.mute.contains(&from) || self.deaf.contains(&to) {
+        let delay = rng.random_range(1..=self.config.latency_ms.max(1));
+        let mut happens = |rate: u32| !self.healed && rng.random_range(0..10_000) < rate;
+        let lost = happens(self.config.loss_rate);
+        let (reordered, duplicated) =
+            (happens(self.config.reorder_rate), happens(self.config.duplicate_rate));
+        if self.outbound_blocked.contains(&from) || self.inbound_blocked.contains(&to) {
             return Ok(vec![]);
         }
-        let apart = [from, to].iter().any(|node| self.isolated.contains(node));
-        if lost || apart || self.are_apart(from, to) || self.cut.contains(&(from, to)) {
-            self.harm.lost += 1;
+        let is_isolated = [from, to].iter().any(|node| self.isolated.contains(node));
+        if lost
+            || is_isolated
+            || self.are_partitioned(from, to)
+            || self.cut_links.contains(&(from, to))
+        {
+            self.stats.lost += 1;
             return Ok(vec![]);
         }
-        self.harm.twice += u64::from(twice);
-        self.harm.overtook += u64::from(overtakes);
-        let before = self.arrivals.entry((from, to, lane)).or_insert(0);
-        let bulk_ms = if lane == Lane::Bulk && !self.healed { self.swarm.bulk_ms } else { 0 };
+        self.stats.duplicated += u64::from(duplicated);
+        self.stats.reordered += u64::from(reordered);
+        let last_arrival = self.last_arrival.entry((from, to, lane)).or_insert(0);
+        let bulk_delay_ms =
+            if lane == Lane::Bulk && !self.healed { self.config.bulk_delay_ms } else { 0 };
         let mut at = now + delay;
-        if !overtakes {
-            at = at.max(*before + bulk_ms);
-            *before = at;
+        if !reordered {
+            at = at.max(*last_arrival + bulk_delay_ms);
+            *last_arrival = at;
         }
-        let flight = Flight { from, to, lane, bytes };
-        let mut flights = vec![(at, flight.clone())];
-        if twice {
-            flights.push((at + delay, flight));
+        let in_flight = InFlightFrame { from, to, lane, bytes };
+        let mut arrivals = vec![(at, in_flight.clone())];
+        if duplicated {
+            arrivals.push((at + delay, in_flight));
         }
-        Ok(flights)
+        Ok(arrivals)
     }
 }

@@ -2,10 +2,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use orbweb::ownership::owner::Counts;
+use orbweb::ownership::owner::SlotCounters;
 
 /// Rare things that must happen in a set of runs; otherwise it has shown nothing about them.
-const MARKS: [&str; 45] = [
+const REQUIRED_MARKS: [&str; 45] = [
     "acknowledged when on disks",
     "attributes read",
     "claim incomplete",
@@ -54,7 +54,7 @@ const MARKS: [&str; 45] = [
 ];
 
 /// The classes of faults that a run causes.
-const FAULTS: [&str; 17] = [
+const FAULT_MARKS: [&str; 17] = [
     "crash",
     "restart",
     "pause",
@@ -93,19 +93,19 @@ impl Outcome {
     }
 
     /// Marks what happened between two events, by the node's own counts.
-    pub(crate) fn mark_counts(&mut self, before: Counts, after: Counts) {
+    pub(crate) fn mark_counts(&mut self, before: SlotCounters, after: SlotCounters) {
         for (mark, before, after) in [
-            ("claim won", before.won, after.won),
-            ("claim rejected", before.rejected, after.rejected),
-            ("claim incomplete", before.incomplete, after.incomplete),
-            ("fenced with changes pending", before.fenced, after.fenced),
-            ("snapshot, then tail", before.copied, after.copied),
-            ("committed late by a spare", before.spares, after.spares),
-            ("parked, then served", before.replayed, after.replayed),
-            ("duplicate suppressed", before.repeated, after.repeated),
-            ("question deferred to a commit", before.deferred, after.deferred),
-            ("stray adopted", before.adopted, after.adopted),
-            ("refused for want of memory", before.no_memory, after.no_memory),
+            ("claim won", before.slots_won, after.slots_won),
+            ("claim rejected", before.slots_rejected, after.slots_rejected),
+            ("claim incomplete", before.slots_won_incomplete, after.slots_won_incomplete),
+            ("fenced with changes pending", before.changes_fenced, after.changes_fenced),
+            ("snapshot, then tail", before.snapshots_pulled, after.snapshots_pulled),
+            ("committed late by a spare", before.substitutes_added, after.substitutes_added),
+            ("parked, then served", before.requests_unparked, after.requests_unparked),
+            ("duplicate suppressed", before.duplicate_operations, after.duplicate_operations),
+            ("question deferred to a commit", before.queries_deferred, after.queries_deferred),
+            ("stray adopted", before.publications_reappended, after.publications_reappended),
+            ("refused for want of memory", before.refused_for_memory, after.refused_for_memory),
         ] {
             self.mark(mark, after - before);
         }
@@ -122,8 +122,8 @@ impl Outcome {
         }
     }
 
-    pub(crate) fn unmet(&self) -> Vec<&'static str> {
-        MARKS.into_iter().filter(|mark| !self.marks.contains_key(mark)).collect()
+    pub(crate) fn missing_marks(&self) -> Vec<&'static str> {
+        REQUIRED_MARKS.into_iter().filter(|mark| !self.marks.contains_key(mark)).collect()
     }
 }
 
@@ -140,11 +140,11 @@ impl fmt::Display for Outcome {
             self.failed
         )?;
         writeln!(f, "faults:")?;
-        for fault in FAULTS {
+        for fault in FAULT_MARKS {
             writeln!(f, "  {fault}: {}", self.marks.get(fault).unwrap_or(&0))?;
         }
         writeln!(f, "what came of them:")?;
-        for (mark, count) in self.marks.iter().filter(|(mark, _)| !FAULTS.contains(mark)) {
+        for (mark, count) in self.marks.iter().filter(|(mark, _)| !FAULT_MARKS.contains(mark)) {
             writeln!(f, "  {mark}: {count}")?;
         }
         writeln!(f, "fingerprint of all that nodes sent and answered: {:016x}", self.fingerprint)

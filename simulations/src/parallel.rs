@@ -9,14 +9,14 @@ use anyhow::bail;
 use crate::scenario::Scenario;
 
 /// The first run that failed, in the order of the runs.
-pub(crate) struct Failed {
+pub(crate) struct FailedRun {
     pub(crate) scenario: Scenario,
     pub(crate) seed: u64,
-    pub(crate) why: anyhow::Error,
+    pub(crate) error: anyhow::Error,
 }
 
 /// How many threads use all cores of this machine.
-pub(crate) fn all_cores() -> usize {
+pub(crate) fn available_threads() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
@@ -26,22 +26,22 @@ pub(crate) fn run_all<T: Send>(
     threads: usize,
     runs: impl Iterator<Item = (u64, Scenario)> + Send,
     run: impl Fn(Scenario, u64) -> anyhow::Result<T> + Sync,
-    mut done: impl FnMut(T),
-) -> Result<(), Failed> {
-    let (runs, over) = (Mutex::new(runs.enumerate()), AtomicBool::new(false));
+    mut on_success: impl FnMut(T),
+) -> Result<(), FailedRun> {
+    let (runs, stop) = (Mutex::new(runs.enumerate()), AtomicBool::new(false));
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..threads {
-            let (sender, runs, run, over) = (sender.clone(), &runs, &run, &over);
+            let (sender, runs, run, stop) = (sender.clone(), &runs, &run, &stop);
             scope.spawn(move || {
-                let next = || match over.load(Ordering::Relaxed) {
+                let next = || match stop.load(Ordering::Relaxed) {
                     true => None,
                     false => runs.lock().unwrap_or_else(PoisonError::into_inner).next(),
                 };
                 while let Some((number, (seed, scenario))) = next() {
                     let run = AssertUnwindSafe(|| run(scenario, seed));
                     let result = panic::catch_unwind(run).unwrap_or_else(|_| bail!("it panicked"));
-                    over.fetch_or(result.is_err(), Ordering::Relaxed);
+                    stop.fetch_or(result.is_err(), Ordering::Relaxed);
                     if sender.send((number, scenario, seed, result)).is_err() {
                         return;
                     }
@@ -49,12 +49,12 @@ pub(crate) fn run_all<T: Send>(
             });
         }
         drop(sender);
-        let mut first: Option<(usize, Failed)> = None;
+        let mut first: Option<(usize, FailedRun)> = None;
         for (number, scenario, seed, result) in results {
             match result {
-                Ok(result) => done(result),
-                Err(why) if first.as_ref().is_none_or(|(other, _)| number < *other) => {
-                    first = Some((number, Failed { scenario, seed, why }));
+                Ok(result) => on_success(result),
+                Err(error) if first.as_ref().is_none_or(|(other, _)| number < *other) => {
+                    first = Some((number, FailedRun { scenario, seed, error }));
                 }
                 Err(_) => {}
             }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_failure_is_reported_and_every_run_before_it_is_done() {
+    fn the_first_failure_is_reported_and_all_earlier_runs_complete() {
         let runs = || (0..1_000).map(|seed| (seed, Scenario::Moves));
         let run = |_, seed: u64| match seed % 50 {
             17 => bail!("{seed} is bad"),
@@ -79,7 +79,7 @@ mod tests {
             let mut passed = Vec::new();
             let failed = run_all(threads, runs(), run, |seed| passed.push(seed)).err();
             let failed = failed.expect("17 fails");
-            assert_eq!((failed.seed, failed.why.to_string()), (17, "17 is bad".into()));
+            assert_eq!((failed.seed, failed.error.to_string()), (17, "17 is bad".into()));
             assert!((0..17).all(|seed| passed.contains(&seed)), "{passed:?}");
             assert!(passed.len() < 500, "it goes on: {}", passed.len());
         }

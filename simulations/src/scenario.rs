@@ -105,7 +105,7 @@ pub(crate) enum Scenario {
 
 impl Scenario {
     /// The scenarios of the cores.
-    pub(crate) const CORES: [Self; 8] = [
+    pub(crate) const STATE_MACHINE: [Self; 8] = [
         Self::Moves,
         Self::Crashes,
         Self::Storms,
@@ -116,7 +116,7 @@ impl Scenario {
         Self::Bus,
     ];
     /// The scenarios of whole nodes, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE: [Self; 35] = [
+    pub(crate) const WHOLE_NODE: [Self; 35] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -154,13 +154,13 @@ impl Scenario {
         Self::Swarm,
     ];
 
-    pub(crate) fn is_whole(self) -> bool {
-        self == Self::Fifty || Self::WHOLE.contains(&self)
+    pub(crate) fn is_whole_node(self) -> bool {
+        self == Self::Fifty || Self::WHOLE_NODE.contains(&self)
     }
 
     /// Whether two parts of the cluster may serve without knowing of each other. In a swarm, the plan decides
     /// that.
-    pub(crate) fn splits(self) -> bool {
+    pub(crate) fn may_partition(self) -> bool {
         matches!(
             self,
             Self::IsolateOne

@@ -8,79 +8,79 @@ use std::time::Instant;
 use clap::Parser;
 
 use crate::bus;
-use crate::closings;
-use crate::options::{Arguments, Swarm};
+use crate::client_backup;
+use crate::options::{Arguments, RunConfig};
 use crate::outcome::Outcome;
-use crate::parallel::{self, Failed};
+use crate::parallel::{self, FailedRun};
 use crate::plans;
 use crate::scenario::Scenario;
 use crate::shrink;
-use crate::whole;
+use crate::whole_nodes;
 use crate::world::timeline::Timeline;
-use crate::world::{World, growth};
+use crate::world::{World, scaling};
 
 /// The program `simulations`.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    if arguments.rules {
+    let args = Arguments::parse();
+    if args.rules {
         orbweb::mutant::Rule::ALL.iter().for_each(|(_, name)| println!("{name}"));
         return ExitCode::SUCCESS;
     }
-    let scenarios = match arguments.scenario {
+    let scenarios = match args.scenario {
         Some(scenario) => vec![scenario],
-        None if arguments.whole || arguments.meta => Scenario::WHOLE.to_vec(),
-        None => Scenario::CORES.to_vec(),
+        None if args.whole || args.meta => Scenario::WHOLE_NODE.to_vec(),
+        None => Scenario::STATE_MACHINE.to_vec(),
     };
-    if let Err(unknown) = switch_off(arguments.without.as_deref()) {
+    if let Err(unknown) = disable_rule(args.without.as_deref()) {
         println!("{unknown}");
         return ExitCode::FAILURE;
     }
-    if arguments.shrink {
-        return told(shrink::shrink(&arguments));
+    if args.shrink {
+        return exit_code(shrink::shrink(&args));
     }
-    if let Some(plan) = &arguments.plan {
-        return told(plans::replay(plan, &arguments));
+    if let Some(plan) = &args.plan {
+        return exit_code(plans::replay(plan, &args));
     }
-    if let Some(depth) = arguments.plans {
-        return told(plans::run_all(depth, &arguments));
+    if let Some(depth) = args.plans {
+        return exit_code(plans::run_all(depth, &args));
     }
-    if !arguments.scale.is_empty() {
-        return told(scale(&arguments));
+    if !args.scale.is_empty() {
+        return exit_code(scale(&args));
     }
-    if scenarios.iter().all(|scenario| scenario.is_whole()) {
-        return whole::run(&arguments, &scenarios);
+    if scenarios.iter().all(|scenario| scenario.is_whole_node()) {
+        return whole_nodes::run(&args, &scenarios);
     }
-    if arguments.are_of_whole_nodes() {
+    if args.has_whole_node_options() {
         println!("nodes, clients, steps and reports are of whole nodes alone");
         return ExitCode::FAILURE;
     }
     let mut totals = Outcome::default();
-    let runs = seeds(&arguments).flat_map(|seed| scenarios.iter().map(move |s| (seed, *s)));
+    let runs = seeds(&args).flat_map(|seed| scenarios.iter().map(move |s| (seed, *s)));
     let run = |scenario, seed| {
-        if arguments.seed.is_some() {
+        if args.seed.is_some() {
             println!("{}", title(scenario, seed));
         }
-        run(scenario, seed, arguments.trace)
+        run(scenario, seed, args.trace)
     };
-    let threads = if arguments.seed.is_some() { 1 } else { parallel::all_cores() };
+    let threads = if args.seed.is_some() { 1 } else { parallel::available_threads() };
     if let Err(failed) = parallel::run_all(threads, runs, run, |outcome| totals.add(&outcome)) {
-        let Failed { scenario, seed, why } = failed;
-        println!("{why}");
-        let course = format!("--scenario {scenario} --seed {seed} --trace");
-        println!("replay: {}", command(&course, arguments.without.as_deref()));
+        let FailedRun { scenario, seed, error } = failed;
+        println!("{error}");
+        let replay_args = format!("--scenario {scenario} --seed {seed} --trace");
+        println!("replay: {}", replay_command(&replay_args, args.without.as_deref()));
         return ExitCode::FAILURE;
     }
     println!("{totals}");
-    let missing = totals.unmet();
-    if missing.is_empty() || arguments.scenario.is_some() || arguments.seed.is_some() {
+    let missing = totals.missing_marks();
+    if missing.is_empty() || args.scenario.is_some() || args.seed.is_some() {
         return ExitCode::SUCCESS;
     }
     println!("never happened in any run, so nothing was shown of it: {}", missing.join(", "));
     // Some faults are rare, and a busy machine gets through few runs in a given time.
-    if arguments.minutes.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if args.minutes.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn told(result: anyhow::Result<()>) -> ExitCode {
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -91,32 +91,32 @@ fn told(result: anyhow::Result<()>) -> ExitCode {
 }
 
 /// Prints what clusters of these sizes cost.
-fn scale(arguments: &Arguments) -> anyhow::Result<()> {
-    for nodes in &arguments.scale {
-        let seed = arguments.seed.unwrap_or(arguments.from);
-        println!("{}", crate::rosters::measure(*nodes, seed)?);
-        println!("{}", growth::grow(*nodes, seed)?);
+fn scale(args: &Arguments) -> anyhow::Result<()> {
+    for nodes in &args.scale {
+        let seed = args.seed.unwrap_or(args.from);
+        println!("{}", crate::membership_cost::measure(*nodes, seed)?);
+        println!("{}", scaling::measure(*nodes, seed)?);
     }
     Ok(())
 }
 
 /// The seeds to run: those asked for, or random ones until the time is over.
-pub(crate) fn seeds(arguments: &Arguments) -> Box<dyn Iterator<Item = u64> + Send> {
-    if let Some(seed) = arguments.seed {
+pub(crate) fn seeds(args: &Arguments) -> Box<dyn Iterator<Item = u64> + Send> {
+    if let Some(seed) = args.seed {
         return Box::new(std::iter::once(seed));
     }
-    if let Some(minutes) = arguments.minutes {
+    if let Some(minutes) = args.minutes {
         let first: u32 = rand::random();
         println!("random seeds from {first}");
-        let began = Instant::now();
-        let over = move |_: &u64| began.elapsed().as_secs_f64() / 60.0 < minutes;
-        return Box::new((u64::from(first)..).take_while(over));
+        let started_at = Instant::now();
+        let has_time_left = move |_: &u64| started_at.elapsed().as_secs_f64() / 60.0 < minutes;
+        return Box::new((u64::from(first)..).take_while(has_time_left));
     }
-    Box::new(arguments.from..arguments.from + arguments.seeds)
+    Box::new(args.from..args.from + args.seeds)
 }
 
 /// Switches off the rule of that name.
-fn switch_off(name: Option<&str>) -> anyhow::Result<()> {
+fn disable_rule(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
     let rules = orbweb::mutant::Rule::ALL;
     let names: Vec<&str> = rules.iter().map(|(_, name)| *name).collect();
@@ -134,41 +134,43 @@ fn switch_off(name: Option<&str>) -> anyhow::Result<()> {
 
 /// The command that runs this again in a build like this one. A build that can switch rules off also has some
 /// other sizes.
-pub(crate) fn command(arguments: &str, without: Option<&str>) -> String {
+pub(crate) fn replay_command(args: &str, without: Option<&str>) -> String {
     let wrapper = match cfg!(mutants) {
         true => "RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants ",
         false => "",
     };
     let rule = without.map(|rule| format!(" --without {rule}")).unwrap_or_default();
-    format!("{wrapper}cargo run --profile sim --bin simulations -- {arguments}{rule}")
+    format!("{wrapper}cargo run --profile sim --bin simulations -- {args}{rule}")
 }
 
 /// The scenario, the seed, and what was drawn from it.
 fn title(scenario: Scenario, seed: u64) -> String {
     match scenario {
-        Scenario::Closings => format!("{scenario}, seed {seed}: {:?}", closings::Plan::draw(seed)),
-        Scenario::Bus => format!("{scenario}, seed {seed}: {:?}", bus::BusPlan::draw(seed)),
-        _ => format!("{scenario}, seed {seed}: {:?}", Swarm::draw(scenario, seed)),
+        Scenario::Closings => {
+            format!("{scenario}, seed {seed}: {:?}", client_backup::BackupConfig::from_seed(seed))
+        }
+        Scenario::Bus => format!("{scenario}, seed {seed}: {:?}", bus::BusConfig::from_seed(seed)),
+        _ => format!("{scenario}, seed {seed}: {:?}", RunConfig::from_seed(scenario, seed)),
     }
 }
 
 fn run(scenario: Scenario, seed: u64, trace: u8) -> anyhow::Result<Outcome> {
     let timeline = Timeline::new(trace);
-    let verdict = panic::catch_unwind(AssertUnwindSafe(|| match scenario {
-        Scenario::Closings => closings::run(seed, timeline.clone()),
+    let decision = panic::catch_unwind(AssertUnwindSafe(|| match scenario {
+        Scenario::Closings => client_backup::run(seed, timeline.clone()),
         Scenario::Bus => bus::run(seed, timeline.clone()),
-        _ => World::new(Swarm::draw(scenario, seed), seed, timeline.clone()).run(),
+        _ => World::new(RunConfig::from_seed(scenario, seed), seed, timeline.clone()).run(),
     }));
-    verdict.unwrap_or_else(|_| Err(anyhow::anyhow!("it panicked"))).map_err(|broken| {
-        anyhow::anyhow!("{}{}\n{broken:#}", timeline.end(), title(scenario, seed))
-    })
+    decision
+        .unwrap_or_else(|_| Err(anyhow::anyhow!("it panicked")))
+        .map_err(|error| anyhow::anyhow!("{}{}\n{error:#}", timeline.tail(), title(scenario, seed)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn check_traces(scenario: Scenario) {
+    fn check_determinism(scenario: Scenario) {
         let first = run(scenario, 7, 0).expect("seed 7 passes");
         let second = run(scenario, 7, 0).expect("seed 7 passes");
         assert_eq!(first.fingerprint, second.fingerprint, "{scenario}");
@@ -177,13 +179,16 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_gives_one_trace() {
-        Scenario::CORES.into_iter().filter(|it| *it != Scenario::Values).for_each(check_traces);
+    fn the_same_seed_gives_the_same_trace() {
+        Scenario::STATE_MACHINE
+            .into_iter()
+            .filter(|it| *it != Scenario::Values)
+            .for_each(check_determinism);
     }
 
     /// Its runs are the longest.
     #[test]
-    fn one_seed_gives_one_trace_of_values() {
-        check_traces(Scenario::Values);
+    fn the_same_seed_gives_the_same_trace_for_values() {
+        check_determinism(Scenario::Values);
     }
 }

@@ -10,14 +10,14 @@ fn run(scenario: &str, seed: u64) -> String {
         .args(["--nodes", "3", "--clients", "6"])
         .output()
         .expect("cargo has built the program");
-    let [text, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    assert!(output.status.success(), "{text}{errors}");
-    let (_, fingerprint) = text.rsplit_once("fingerprint ").expect("the result of the run");
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "{stdout}{stderr}");
+    let (_, fingerprint) = stdout.rsplit_once("fingerprint ").expect("the result of the run");
     fingerprint.trim().to_owned()
 }
 
 #[test]
-fn one_seed_gives_one_trace() {
+fn the_same_seed_gives_the_same_trace() {
     let first = run("smoke", 1);
     assert_eq!(first, run("smoke", 1));
     assert_ne!(first, run("smoke", 2));
@@ -34,6 +34,6 @@ fn the_guarantees_hold_in_a_rolling_restart() {
 }
 
 #[test]
-fn the_guarantees_hold_when_a_node_is_cut_off() {
+fn the_guarantees_hold_when_a_node_is_isolated() {
     run("isolate_one", 7);
 }

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use tokio::time::Instant;
 
-use super::asker::{DEADLINE, REPLY_TIMEOUT};
 use super::error::ApiError;
-use super::fields::Params;
-use super::methods::{self, FieldSpec, Flag, Json, List, Map, may, need};
+use super::methods::{self, Bool, FieldSpec, Json, List, Map, optional, required};
+use super::params::Params;
+use super::requester::{DEADLINE, REPLY_TIMEOUT};
 use super::results::ResultReply;
-use super::values::as_one_request;
-use super::{Api, json_in_parts};
+use super::values::with_read_budget;
+use super::{Api, chunked_json};
 use crate::config::ApiKey;
 use crate::protocol::codes::ErrorCode;
 
@@ -23,14 +23,18 @@ pub const BATCH_COMMANDS_MAX: usize = 1000;
 /// parts, and not behind a thousand. Fewer parts aren't better: less is sent together to other
 /// nodes and clients, so all of it takes longer. Beside a channel that got 60 publications in each
 /// call, others waited longer with 8, and longest with 2.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 /// With more parts, more go at the same time: all must be answered before the call's time is over.
 const ROUNDS_MAX: usize = 128;
 
 /// The parameters of `batch`.
 pub(super) const BATCH: &[FieldSpec] = &[
-    need("commands", List(&Map(&Json), BATCH_COMMANDS_MAX), "Each with one field, `METHOD: BODY`."),
-    may("parallel", Flag, "Whether they needn't be carried out one after the other."),
+    required(
+        "commands",
+        List(&Map(&Json), BATCH_COMMANDS_MAX),
+        "Each with one field, `METHOD: BODY`.",
+    ),
+    optional("parallel", Bool, "Whether they needn't be carried out one after the other."),
 ];
 
 /// Replies of a batch, one for each command: an object with one field, named like the method or `error`.
@@ -40,9 +44,9 @@ struct BatchReply {
 }
 
 /// Runs the futures, some of them together. They start in the input order, and the results keep it.
-pub(super) async fn some_at_once<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let at_once = AT_ONCE.max(all.size_hint().0.div_ceil(ROUNDS_MAX));
-    iter(all).buffered(at_once).collect().await
+pub(super) async fn run_buffered<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let concurrency = CONCURRENCY.max(futures.size_hint().0.div_ceil(ROUNDS_MAX));
+    iter(futures).buffered(concurrency).collect().await
 }
 
 impl Api {
@@ -54,26 +58,26 @@ impl Api {
         body: &[u8],
     ) -> Result<Box<RawValue>, ApiError> {
         if method == "batch" {
-            return as_one_request(self.batch(key, Params::read(body)?)).await;
+            return with_read_budget(self.batch(key, Params::parse(body)?)).await;
         }
-        Ok(raw(&ResultReply { result: self.call(key, method, body).await? }))
+        Ok(to_raw(&ResultReply { result: self.call(key, method, body).await? }))
     }
 
     /// Calls `history` or `presence`. Most of a long answer is shared by equal calls, so nothing is copied.
-    pub(super) async fn long_reply(
+    pub(super) async fn zero_copy_reply(
         &self,
         key: &ApiKey,
         method: &str,
         body: &[u8],
     ) -> Result<Response, ApiError> {
         let parts = async {
-            permit(key, method)?;
+            authorize(key, method)?;
             Ok(match method {
-                "history" => self.history(Params::read(body)?).await?.in_parts(),
-                _ => self.presence(Params::read(body)?).await?.in_parts(),
+                "history" => self.history(Params::parse(body)?).await?.into_parts(),
+                _ => self.presence(Params::parse(body)?).await?.into_parts(),
             })
         };
-        Ok(json_in_parts(self.count(key, method, parts.await)?))
+        Ok(chunked_json(self.record_call(key, method, parts.await)?))
     }
 
     /// Calls a method and counts the call.
@@ -83,28 +87,28 @@ impl Api {
         method: &str,
         body: &[u8],
     ) -> Result<Box<RawValue>, ApiError> {
-        let result = match permit(key, method) {
+        let result = match authorize(key, method) {
             Ok(()) => {
                 let deadline = Instant::now() + REPLY_TIMEOUT;
                 DEADLINE.scope(deadline, self.dispatch(method, body)).await
             }
             Err(error) => Err(error),
         };
-        self.count(key, method, result)
+        self.record_call(key, method, result)
     }
 
-    fn count<T>(
+    fn record_call<T>(
         &self,
         key: &ApiKey,
         method: &str,
         result: Result<T, ApiError>,
     ) -> Result<T, ApiError> {
-        let method = methods::method(method).map_or("unknown", |known| known.name);
+        let method = methods::method(method).map_or("unknown", |spec| spec.name);
         let code = result.as_ref().err().map_or(0, |error| error.code().code());
         tracing::debug!(key = key.name, method, code, "api.called");
-        self.metrics.count(method, code, &key.name);
+        self.metrics.record_call(method, code, &key.name);
         if let Err(error @ ApiError::PermissionDenied(_)) = &result {
-            self.strangers.note(error);
+            self.refused_callers.log(error);
         }
         result
     }
@@ -114,32 +118,32 @@ impl Api {
         method: &str,
         body: &[u8],
     ) -> Result<Box<RawValue>, ApiError> {
-        let method = methods::method(method).ok_or_else(|| unknown(method))?;
-        (method.run)(self, Params::read(body)?).await
+        let method = methods::method(method).ok_or_else(|| method_not_found(method))?;
+        (method.run)(self, Params::parse(body)?).await
     }
 
     async fn batch(&self, key: &ApiKey, mut fields: Params<'_>) -> Result<Box<RawValue>, ApiError> {
         let commands: Vec<Box<RawValue>> = fields.required("commands")?;
         let parallel = fields.optional("parallel")?.unwrap_or_default();
-        let given = commands.len();
-        if given > BATCH_COMMANDS_MAX {
+        let count = commands.len();
+        if count > BATCH_COMMANDS_MAX {
             return Err(ApiError::LimitExceeded(format!(
-                "{given} commands; at most {BATCH_COMMANDS_MAX} are allowed"
+                "{count} commands; at most {BATCH_COMMANDS_MAX} are allowed"
             )));
         }
-        let mut replies = Vec::with_capacity(given);
+        let mut replies = Vec::with_capacity(count);
         if parallel {
-            let all = commands.into_iter().map(|command| self.command(key, command));
-            replies = some_at_once(all).await;
+            let futures = commands.into_iter().map(|command| self.run_batch_command(key, command));
+            replies = run_buffered(futures).await;
         } else {
             for command in commands {
-                replies.push(self.command(key, command).await);
+                replies.push(self.run_batch_command(key, command).await);
             }
         }
-        Ok(raw(&BatchReply { replies }))
+        Ok(to_raw(&BatchReply { replies }))
     }
 
-    async fn command(
+    async fn run_batch_command(
         &self,
         key: &ApiKey,
         command: Box<RawValue>,
@@ -151,30 +155,30 @@ impl Api {
             }
             Err(error) => Err(error),
         };
-        let error = |error: ApiError| ("error".to_owned(), raw(&error.body()));
+        let error = |error: ApiError| ("error".to_owned(), to_raw(&error.body()));
         BTreeMap::from([result.unwrap_or_else(error)])
     }
 }
 
 /// Refuses a method that doesn't exist, or for which the key isn't good.
-fn permit(key: &ApiKey, method: &str) -> Result<(), ApiError> {
-    let known = methods::method(method).ok_or_else(|| unknown(method))?;
-    super::key::permit(key, known.name, known.right)
+fn authorize(key: &ApiKey, method: &str) -> Result<(), ApiError> {
+    let spec = methods::method(method).ok_or_else(|| method_not_found(method))?;
+    super::auth::authorize(key, spec.name, spec.right)
 }
 
-pub(super) fn unknown(method: &str) -> ApiError {
+pub(super) fn method_not_found(method: &str) -> ApiError {
     ApiError::MethodNotFound(method.chars().take(64).collect())
 }
 
 fn only_field(command: &RawValue) -> Result<(String, &RawValue), ApiError> {
-    let mut fields = Params::read(command.get().as_bytes())?.given();
+    let mut fields = Params::parse(command.get().as_bytes())?.non_null();
     match (fields.next(), fields.next()) {
         (Some(field), None) => Ok(field),
         _ => Err(ApiError::BadRequest("a command is an object of one field".to_owned())),
     }
 }
 
-pub(super) fn raw<T: Serialize>(value: &T) -> Box<RawValue> {
+pub(super) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
     to_raw_value(value).unwrap_or_else(|error| {
         // This never happens: our own types have text keys and no fields that fail.
         tracing::error!(code = ErrorCode::Internal.code(), %error, "api.result.unserialisable");
@@ -189,20 +193,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn some_are_begun_at_one_time_and_what_they_come_to_keeps_its_order() {
-        let (now, most) = (Cell::new(0), Cell::new(0));
-        let part = async |n: usize| {
-            now.update(|now| now + 1);
-            most.set(most.get().max(now.get()));
+    async fn concurrency_is_bounded_and_results_keep_their_order() {
+        let (running, peak) = (Cell::new(0), Cell::new(0));
+        let task = async |n: usize| {
+            running.update(|running| running + 1);
+            peak.set(peak.get().max(running.get()));
             // Of the parts that run together, the later ones end first.
-            for _ in 0..AT_ONCE - n % AT_ONCE {
+            for _ in 0..CONCURRENCY - n % CONCURRENCY {
                 tokio::task::yield_now().await;
             }
-            now.update(|now| now - 1);
+            running.update(|running| running - 1);
             n
         };
-        let found = some_at_once((0..100).map(part)).await;
-        assert_eq!(found, Vec::from_iter(0..100));
-        assert_eq!(most.get(), AT_ONCE);
+        let results = run_buffered((0..100).map(task)).await;
+        assert_eq!(results, Vec::from_iter(0..100));
+        assert_eq!(peak.get(), CONCURRENCY);
     }
 }

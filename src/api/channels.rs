@@ -6,25 +6,25 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::Api;
-use super::call::some_at_once;
+use super::call::run_buffered;
 use super::content::{CONTENT, PublishFields};
 use super::error::{ApiError, ErrorBody};
-use super::fields::Params;
 use super::methods::*;
-use super::owners::Owners;
+use super::owners::OwnerClient;
+use super::params::Params;
 use super::results::{
-    self, CLIENT, ChangeResult, Encoded, HELD, HistoryResult, PLACE, PUBLICATION, PresenceResult,
-    PublishResult, StatsResult,
+    self, CHANGE_RESULT, CLIENT, ChangeResult, Encoded, HistoryResult, PUBLICATION, PUBLISH_RESULT,
+    PresenceResult, PublishResult, StatsResult,
 };
 use crate::config::Namespace;
-use crate::delivery::event::{Ask, History, Reply};
-use crate::delivery::shared::{AnswerEncoding, Shared};
+use crate::delivery::event::{HistoryQuery, Reply, RequestKind};
+use crate::delivery::shared::{ResponseEncoding, Shared};
 use crate::ownership::stream::READ_LEN_MAX;
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Position;
 use crate::protocol::message::{ClientInfo, Message, Publication};
-use crate::protocol::peer::{Answer, Body, Query};
+use crate::protocol::peer::{OperationBody, Query, Response};
 
 /// Maximum number of channels in a broadcast.
 pub const BROADCAST_CHANNELS_MAX: usize = 10_000;
@@ -33,28 +33,28 @@ pub const BROADCAST_CHANNELS_MAX: usize = 10_000;
 pub const HISTORY_MAX: u32 = READ_LEN_MAX as u32;
 
 /// Longer answers need memory of the share for what isn't read yet.
-const LONG_BYTES: usize = 64 * 1024;
+const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
 
 pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "publish",
         right: Publish,
-        does: "Publishes to a channel.",
-        takes: &[OF_CHANNEL, CONTENT],
-        gives: PLACE,
+        summary: "Publishes to a channel.",
+        params: &[CHANNEL_PARAM, CONTENT],
+        result: PUBLISH_RESULT,
         run: run!(publish),
     },
     ApiMethod {
         name: "broadcast",
         right: Publish,
-        does: "Publishes the same to several channels.",
-        takes: &[
-            &[need("channels", List(&CHANNEL, BROADCAST_CHANNELS_MAX), "Their names.")],
+        summary: "Publishes the same to several channels.",
+        params: &[
+            &[required("channels", List(&CHANNEL, BROADCAST_CHANNELS_MAX), "Their names.")],
             CONTENT,
         ],
-        gives: &[need(
+        result: &[required(
             "responses",
-            List(&FieldKind::Outcome(PLACE), MANY),
+            List(&FieldKind::Outcome(PUBLISH_RESULT), UNBOUNDED),
             "One for each channel, in order.",
         )],
         run: run!(broadcast),
@@ -62,64 +62,68 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "presence",
         right: Read,
-        does: "Says who is subscribed to a channel.",
-        takes: &[OF_CHANNEL],
-        gives: &[need("presence", Map(&Object(CLIENT)), "By the id of the client.")],
+        summary: "Says who is subscribed to a channel.",
+        params: &[CHANNEL_PARAM],
+        result: &[required("presence", Map(&Object(CLIENT)), "By the id of the client.")],
         run: run!(presence),
     },
     ApiMethod {
         name: "presence_stats",
         right: Read,
-        does: "Counts who is subscribed to a channel.",
-        takes: &[OF_CHANNEL],
-        gives: &[
-            need("num_clients", Count, "The number of clients."),
-            need("num_users", Count, "The number of users."),
+        summary: "Counts who is subscribed to a channel.",
+        params: &[CHANNEL_PARAM],
+        result: &[
+            required("num_clients", Unsigned, "The number of clients."),
+            required("num_users", Unsigned, "The number of users."),
         ],
         run: run!(owners.presence_stats),
     },
     ApiMethod {
         name: "history",
         right: Read,
-        does: "Reads the publications that a channel keeps.",
-        takes: &[
-            OF_CHANNEL,
+        summary: "Reads the publications that a channel keeps.",
+        params: &[
+            CHANNEL_PARAM,
             &[
-                may("limit", Whole, "How many; -1 = as many as one answer carries, 0 = none."),
-                may("since", Object(POSITION), "Only publications after this."),
-                may("reverse", Flag, "Whether the latest comes first."),
+                optional(
+                    "limit",
+                    Integer,
+                    "How many; -1 = as many as one answer carries, 0 = none.",
+                ),
+                optional("since", Object(POSITION), "Only publications after this."),
+                optional("reverse", Bool, "Whether the latest comes first."),
             ],
         ],
-        gives: &[
-            need("publications", List(&Object(PUBLICATION), MANY), "In their order."),
-            need("offset", Count, "The offset of the latest."),
-            need("epoch", Text, "The epoch of the offset."),
+        result: &[
+            required("publications", List(&Object(PUBLICATION), UNBOUNDED), "In their order."),
+            required("offset", Unsigned, "The offset of the latest."),
+            required("epoch", Text, "The epoch of the offset."),
         ],
         run: run!(history),
     },
     ApiMethod {
         name: "history_remove",
         right: Manage,
-        does: "Removes the publications that a channel keeps. Its last position stays.",
-        takes: &[OF_CHANNEL],
-        gives: HELD,
+        summary: "Removes the publications that a channel keeps. Its last position stays.",
+        params: &[CHANNEL_PARAM],
+        result: CHANGE_RESULT,
         run: run!(owners.history_remove),
     },
 ];
 
 pub(super) const POSITION: &[FieldSpec] = &[
-    may("offset", Count, "The offset of the last publication that is known."),
-    may("epoch", Text, "The epoch of that offset; the present one if it is missing."),
+    optional("offset", Unsigned, "The offset of the last publication that is known."),
+    optional("epoch", Text, "The epoch of that offset; the present one if it is missing."),
 ];
 
 /// A position as callers write it; without an epoch it is one of the current epoch.
-pub(super) struct KnownPosition {
+pub(super) struct PositionParam {
     pub(super) offset: u64,
     pub(super) epoch: String,
 }
 
-impl KnownPosition {
-    pub(super) fn read(mut fields: Params<'_>) -> Result<Self, ApiError> {
+impl PositionParam {
+    pub(super) fn parse(mut fields: Params<'_>) -> Result<Self, ApiError> {
         Ok(Self {
             offset: fields.optional("offset")?.unwrap_or_default(),
             epoch: fields.optional("epoch")?.unwrap_or_default(),
@@ -128,7 +132,7 @@ impl KnownPosition {
 }
 
 /// A message and its keys.
-pub(super) type Publishing = (Arc<Message>, PublicationKeys);
+pub(super) type KeyedMessage = (Arc<Message>, PublicationKeys);
 
 /// By these, the owner of a channel finds out that it needn't publish a message.
 #[derive(Debug, Clone, Default)]
@@ -156,40 +160,40 @@ pub(super) struct BroadcastResult {
 impl Api {
     async fn publish(&self, mut fields: Params<'_>) -> Result<PublishResult, ApiError> {
         let channel: String = fields.required("channel")?;
-        let content = PublishFields::read(fields)?;
+        let content = PublishFields::parse(fields)?;
         let skip_history = content.skip_history;
-        let mut message = content.into_message(self.message_bytes_max, self.wall)?;
-        let span = self.trace(&channel, &mut message.0);
-        let place = self.publish_to(&channel, skip_history, message).await;
-        span.into_iter().for_each(|span| span.end(place.is_err()));
-        place
+        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let span = self.start_span(&channel, &mut message.0);
+        let result = self.publish_to(&channel, skip_history, message).await;
+        span.into_iter().for_each(|span| span.end(result.is_err()));
+        result
     }
 
     async fn broadcast(&self, mut fields: Params<'_>) -> Result<BroadcastResult, ApiError> {
         let channels: Vec<String> = fields.required("channels")?;
-        let content = PublishFields::read(fields)?;
+        let content = PublishFields::parse(fields)?;
         if channels.is_empty() {
             return Err(ApiError::BadRequest("`channels` is empty".to_owned()));
         }
         if channels.len() > BROADCAST_CHANNELS_MAX {
-            let given = channels.len();
+            let count = channels.len();
             return Err(ApiError::LimitExceeded(format!(
-                "{given} channels; at most {BROADCAST_CHANNELS_MAX} are allowed"
+                "{count} channels; at most {BROADCAST_CHANNELS_MAX} are allowed"
             )));
         }
         let skip_history = content.skip_history;
-        let mut message = content.into_message(self.message_bytes_max, self.wall)?;
-        let span = self.trace(&channels[0], &mut message.0);
-        let each = channels.into_iter().map(|channel| {
+        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let span = self.start_span(&channels[0], &mut message.0);
+        let futures = channels.into_iter().map(|channel| {
             let message = message.clone();
             async move {
                 match self.publish_to(&channel, skip_history, message).await {
-                    Ok(place) => BroadcastOutcome::Result(place),
+                    Ok(result) => BroadcastOutcome::Result(result),
                     Err(error) => BroadcastOutcome::Error(error.body()),
                 }
             }
         });
-        let responses = some_at_once(each).await;
+        let responses = run_buffered(futures).await;
         span.into_iter().for_each(|span| span.end(false));
         Ok(BroadcastResult { responses })
     }
@@ -198,7 +202,7 @@ impl Api {
         &self,
         name: &str,
         skip_history: bool,
-        (message, keys): Publishing,
+        (message, keys): KeyedMessage,
     ) -> Result<PublishResult, ApiError> {
         let (channel, options) = self.owners.channel(name)?;
         if channel.status_user().is_some() {
@@ -208,41 +212,45 @@ impl Api {
         }
         let options = options.options();
         let has_history = options.is_stream();
-        let kept = has_history && !skip_history;
-        let key = keys.version.filter(|_| kept).or(keys.idempotency);
+        let is_stored = has_history && !skip_history;
+        let key = keys.version.filter(|_| is_stored).or(keys.idempotency);
         // The owner answers, or a follower that has shown it. So what the caller publishes next, at any node, comes
         // after this.
-        let ask = match key {
-            Some(key) if has_history && !kept => Ask::Operation(Body::Show { message, key }),
-            None if !kept => Ask::Fanout(message),
-            key => Ask::Operation(Body::Publish { message, key }),
+        let kind = match key {
+            Some(key) if has_history && !is_stored => {
+                RequestKind::Operation(OperationBody::PublishTransient { message, key })
+            }
+            None if !is_stored => RequestKind::Fanout(message),
+            key => RequestKind::Operation(OperationBody::Publish { message, key }),
         };
-        let begun = (self.wall)();
-        let answer = self.owners.asker.ask(channel, options, ask).await;
-        let took = (self.wall)().saturating_sub(begun);
-        self.metrics.published.note(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-        match answer {
+        let started_at = (self.wall_clock)();
+        let response = self.owners.requester.request(channel, options, kind).await;
+        let elapsed = (self.wall_clock)().saturating_sub(started_at);
+        self.metrics.publish_latency.record(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
+        match response {
             // Without a history, the owner has only remembered the key there.
-            Ok(Reply::Published { .. }) if !kept => Ok(PublishResult::new(None, 0)),
+            Ok(Reply::Published { .. }) if !is_stored => Ok(PublishResult::new(None, 0)),
             Ok(Reply::Published { position, copies }) => Ok(PublishResult::new(position, copies)),
-            Ok(reply) => Err(mismatch(&reply)),
+            Ok(reply) => Err(unexpected_reply(&reply)),
             Err(error) => Err(error),
         }
     }
 
     pub(super) async fn presence(&self, fields: Params<'_>) -> Result<PresenceResult, ApiError> {
         let (channel, options) = self.owners.channel_with_presence(fields)?;
-        let answer = self.owners.read(channel, options.options(), Query::Presence).await?;
-        let Answer::Presence(clients) = &*answer else { return Err(mismatch(&answer)) };
-        let bytes = clients.iter().map(ClientInfo::bytes).sum();
-        let presence = self.encoded(&answer, bytes, || results::presence(clients))?;
+        let response = self.owners.read(channel, options.options(), Query::Presence).await?;
+        let Response::Presence(clients) = &*response else {
+            return Err(unexpected_reply(&response));
+        };
+        let bytes = clients.iter().map(ClientInfo::size_bytes).sum();
+        let presence = self.encode_response(&response, bytes, || results::presence(clients))?;
         Ok(PresenceResult { presence })
     }
 
     pub(super) async fn history(&self, mut fields: Params<'_>) -> Result<HistoryResult, ApiError> {
         let name: String = fields.required("channel")?;
         let limit: i64 = fields.optional("limit")?.unwrap_or_default();
-        let since = fields.optional("since")?.map(KnownPosition::read).transpose()?;
+        let since = fields.optional("since")?.map(PositionParam::parse).transpose()?;
         let reverse = fields.optional("reverse")?.unwrap_or_default();
         let (channel, options) = self.owners.channel_with_history(&name)?;
         // A negative limit means "all"; an absent one only asks for the position.
@@ -251,75 +259,76 @@ impl Api {
             Err(_) => HISTORY_MAX,
         };
         let since = match since {
-            Some(since) => Some(self.owners.position(&channel, options, &since).await?),
+            Some(since) => Some(self.owners.resolve_position(&channel, options, &since).await?),
             None => None,
         };
-        let wanted = History { limit, since, reverse, bytes: u32::MAX };
-        let answer = self.owners.read(channel, options.options(), Query::History(wanted)).await?;
-        let Answer::History { publications, position: top } = &*answer else {
-            return Err(mismatch(&answer));
+        let query = HistoryQuery { limit, since, reverse, bytes: u32::MAX };
+        let response = self.owners.read(channel, options.options(), Query::History(query)).await?;
+        let Response::History { publications, position: latest } = &*response else {
+            return Err(unexpected_reply(&response));
         };
-        let bytes = Publication::room_for(publications);
-        let publications = self.encoded(&answer, bytes, || results::publications(publications))?;
-        Ok(HistoryResult { publications, offset: top.offset, epoch: top.epoch.to_string() })
+        let bytes = Publication::reply_capacity(publications);
+        let publications =
+            self.encode_response(&response, bytes, || results::publications(publications))?;
+        Ok(HistoryResult { publications, offset: latest.offset, epoch: latest.epoch.to_string() })
     }
 
     /// An answer in JSON. Equal calls share it, and it counts as unsent until all have read it. `bytes` is about
     /// its length: a long one is refused while too much is unsent.
-    fn encoded(
+    fn encode_response(
         &self,
-        answer: &Shared<Answer>,
+        response: &Shared<Response>,
         bytes: usize,
         encode: impl FnOnce() -> Vec<u8>,
     ) -> Result<Encoded, ApiError> {
-        if bytes > LONG_BYTES && !self.memory.has_room(0) {
+        if bytes > LARGE_RESPONSE_BYTES && !self.memory.has_unsent_capacity(0) {
             return Err(ApiError::Refused(ErrorCode::NoMemory));
         }
-        let counted = || self.memory.counted(encode());
-        Ok(Encoded(answer.encoded(AnswerEncoding::Caller, counted)))
+        let encode_tracked = || self.memory.track_unsent(encode());
+        Ok(Encoded(response.encoded(ResponseEncoding::ServerApi, encode_tracked)))
     }
 }
 
-impl Owners {
+impl OwnerClient {
     async fn presence_stats(&self, fields: Params<'_>) -> Result<StatsResult, ApiError> {
         let (channel, options) = self.channel_with_presence(fields)?;
         match &*self.read(channel, options.options(), Query::PresenceStats).await? {
-            &Answer::PresenceStats { clients, users } => {
+            &Response::PresenceStats { clients, users } => {
                 Ok(StatsResult { num_clients: clients, num_users: users })
             }
-            answer => Err(mismatch(answer)),
+            response => Err(unexpected_reply(response)),
         }
     }
 
     async fn history_remove(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
         let name: String = fields.required("channel")?;
         let (channel, options) = self.channel_with_history(&name)?;
-        let ask = Ask::Operation(Body::RemoveHistory);
-        match self.asker.ask(channel, options.options(), ask).await {
+        let kind = RequestKind::Operation(OperationBody::RemoveHistory);
+        match self.requester.request(channel, options.options(), kind).await {
             Ok(Reply::Changed { copies }) => Ok(ChangeResult { copies: Some(copies) }),
-            Ok(reply) => Err(mismatch(&reply)),
+            Ok(reply) => Err(unexpected_reply(&reply)),
             Err(error) => Err(error),
         }
     }
 
     /// The position that a caller means. If it has no epoch, the current one is meant.
-    async fn position(
+    async fn resolve_position(
         &self,
         channel: &Channel,
         options: &Namespace,
-        since: &KnownPosition,
+        since: &PositionParam,
     ) -> Result<Position, ApiError> {
         if !since.epoch.is_empty() {
             let epoch = since.epoch.parse().map_err(|_| ApiError::UnknownPosition)?;
             return Ok(Position { epoch, offset: since.offset });
         }
-        let nothing = History { limit: 0, since: None, reverse: false, bytes: u32::MAX };
-        let nothing = Query::History(nothing);
-        match &*self.read(channel.clone(), options.options(), nothing).await? {
-            Answer::History { position: top, .. } => {
-                Ok(Position { epoch: top.epoch, offset: since.offset })
+        let position_only = HistoryQuery { limit: 0, since: None, reverse: false, bytes: u32::MAX };
+        let position_only = Query::History(position_only);
+        match &*self.read(channel.clone(), options.options(), position_only).await? {
+            Response::History { position: latest, .. } => {
+                Ok(Position { epoch: latest.epoch, offset: since.offset })
             }
-            answer => Err(mismatch(answer)),
+            response => Err(unexpected_reply(response)),
         }
     }
 
@@ -329,16 +338,20 @@ impl Owners {
     ) -> Result<(Channel, &Namespace), ApiError> {
         let name: String = fields.required("channel")?;
         let (channel, options) = self.channel(&name)?;
-        if options.presence { Ok((channel, options)) } else { Err(without(&name, "presence")) }
+        if options.presence {
+            Ok((channel, options))
+        } else {
+            Err(feature_disabled(&name, "presence"))
+        }
     }
 }
 
-pub(super) fn without(channel: &str, feature: &str) -> ApiError {
+pub(super) fn feature_disabled(channel: &str, feature: &str) -> ApiError {
     ApiError::NotAvailable(format!("`{channel}` has no {feature} by its configuration"))
 }
 
 /// The error for a reply or an answer that doesn't fit the request: a bug of this server.
-pub(super) fn mismatch(reply: &impl Debug) -> ApiError {
+pub(super) fn unexpected_reply(reply: &impl Debug) -> ApiError {
     tracing::error!(?reply, "api.reply.mismatched");
     ApiError::Refused(ErrorCode::Internal)
 }

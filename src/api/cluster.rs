@@ -5,105 +5,109 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Api;
+use super::context::NodeContext;
 use super::error::ApiError;
-use super::facts::NodeFacts;
-use super::fields::Params;
 use super::methods::*;
-use super::owners::Owners;
-use super::report::{Located, NODE_REF, NodeReport, REPORT};
-use crate::delivery::interest::CHANNELS_FOUND_MAX;
+use super::owners::OwnerClient;
+use super::params::Params;
+use super::report::{KeyPlacement, NODE_REF, NodeReport, REPORT};
+use crate::delivery::interest::SEARCH_RESULTS_MAX;
 use crate::delivery::pattern::Pattern;
 use crate::protocol::channel::{CHANNEL_BYTES_MAX, Channel};
 use crate::protocol::ids::Incarnation;
-use crate::protocol::peer::{Found, Order};
+use crate::protocol::peer::{ControlCommand, ControlResult};
 
 pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "channels",
         right: Read,
-        does: "Lists the channels that have subscribers.",
-        takes: &[&[may(
+        summary: "Lists the channels that have subscribers.",
+        params: &[&[optional(
             "pattern",
             CHANNEL,
             "With `*`, `?`, `[ab]`, `[!ab]` and `{a,b}`, as in shells.",
         )]],
-        gives: CHANNELS,
+        result: CHANNELS,
         run: run!(owners.active_channels),
     },
     ApiMethod {
         name: "info",
         right: Read,
-        does: "Counts clients, users and channels on each node.",
-        takes: &[],
-        gives: INFO,
+        summary: "Counts clients, users and channels on each node.",
+        params: &[],
+        result: INFO,
         run: run!(info),
     },
     ApiMethod {
         name: "status",
         right: Read,
-        does: "Shows the state of the cluster.",
-        takes: &[],
-        gives: STATUS,
-        run: run!(facts.status),
+        summary: "Shows the state of the cluster.",
+        params: &[],
+        result: STATUS,
+        run: run!(context.status),
     },
     ApiMethod {
         name: "owner",
         right: Read,
-        does: "Says which node is responsible for a channel or a user.",
-        takes: &[&[need("key", CHANNEL, "The name of a channel or the id of a user.")]],
-        gives: &[
-            need("slot", Count, "The slot of the key."),
-            need("owner", Json, "Its owner, or null."),
-            need("successors", List(&Object(NODE_REF), MANY), "The next nodes on the ring."),
+        summary: "Says which node is responsible for a channel or a user.",
+        params: &[&[required("key", CHANNEL, "The name of a channel or the id of a user.")]],
+        result: &[
+            required("slot", Unsigned, "The slot of the key."),
+            required("owner", Json, "Its owner, or null."),
+            required(
+                "successors",
+                List(&Object(NODE_REF), UNBOUNDED),
+                "The next nodes on the ring.",
+            ),
         ],
-        run: run!(facts.owner),
+        run: run!(context.owner),
     },
 ];
 
 object! {
     /// Result of `status`.
     pub ClusterStatus, STATUS:
-    nodes: Vec<NodeReport> = need(List(&Object(REPORT), MANY), "First the node that answers.");
+    nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "First the node that answers.");
 }
 
 object! {
     /// Result of `info`.
     pub(super) InfoResult, INFO:
-    nodes: Vec<NodeInfo> = need(List(&Object(NODE), MANY), "All nodes.");
+    nodes: Vec<NodeInfo> = required(List(&Object(NODE), UNBOUNDED), "All nodes.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = may(List(&Text, MANY), "Nodes that didn't answer: they aren't counted.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer: they aren't counted.");
 }
 
 object! {
     /// Result of `channels`.
     pub(super) ChannelsResult, CHANNELS:
     channels: BTreeMap<String, ChannelInfo> =
-        need(Map(&Object(CHANNEL_INFO)), "By the name of the channel.");
+        required(Map(&Object(CHANNEL_INFO)), "By the name of the channel.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = may(List(&Text, MANY), "Nodes that didn't answer: they aren't counted.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer: they aren't counted.");
 }
 
 object! {
     /// A channel in the format of `cent`.
     #[derive(Default)]
     pub(super) ChannelInfo, CHANNEL_INFO:
-    num_clients: u64 = need(Count, "The number of subscribed clients.");
+    num_clients: u64 = required(Unsigned, "The number of subscribed clients.");
 }
 
 object! {
     /// A node in the format of `cent`.
     pub(super) NodeInfo, NODE:
-    uid: String = need(Text, "The number of this start of the node.");
-    name: String = need(Text, "Its name.");
-    version: String = need(Text, "Its version.");
-    num_clients: u64 = need(Count, "Its connections.");
+    uid: String = required(Text, "The number of this start of the node.");
+    name: String = required(Text, "Its name.");
+    version: String = required(Text, "Its version.");
+    num_clients: u64 = required(Unsigned, "Its connections.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    num_users: Option<u64> = may(Count, "Their users.");
+    num_users: Option<u64> = optional(Unsigned, "Their users.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    num_subs: Option<u64> = may(Count, "Their subscriptions.");
+    num_subs: Option<u64> = optional(Unsigned, "Their subscriptions.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    num_channels: Option<u64> = may(Count, "Channels with subscribers on the node.");
-    uptime: u64 = need(Count, "Seconds since its start.");
+    num_channels: Option<u64> = optional(Unsigned, "Channels with subscribers on the node.");
+    uptime: u64 = required(Unsigned, "Seconds since its start.");
 }
 
 impl From<NodeReport> for NodeInfo {
@@ -123,22 +127,24 @@ impl From<NodeReport> for NodeInfo {
 
 fn too_many_channels() -> ApiError {
     ApiError::LimitExceeded(format!(
-        "more than {CHANNELS_FOUND_MAX} channels of a node fit: give a narrower `pattern`"
+        "more than {SEARCH_RESULTS_MAX} channels of a node fit: give a narrower `pattern`"
     ))
 }
 
 impl Api {
     async fn info(&self, _: Params<'_>) -> Result<InfoResult, ApiError> {
-        let (mut nodes, counted) =
-            tokio::join!(self.facts.cluster(), self.owners.ask_nodes(Order::Count));
-        let (counted, missing) = counted?;
-        let counted = counted.into_iter().filter_map(|(node, found)| match found {
-            Found::Count { users, subscriptions } => Some((node, (users, subscriptions))),
+        let (mut nodes, counts) = tokio::join!(
+            self.context.cluster(),
+            self.owners.control_all_nodes(ControlCommand::Count)
+        );
+        let (counts, missing) = counts?;
+        let counts = counts.into_iter().filter_map(|(node, result)| match result {
+            ControlResult::Count { users, subscriptions } => Some((node, (users, subscriptions))),
             _ => None,
         });
-        let counted: BTreeMap<Incarnation, _> = counted.collect();
+        let counts: BTreeMap<Incarnation, _> = counts.collect();
         for node in &mut nodes {
-            if let Some((users, subscriptions)) = counted.get(&node.incarnation) {
+            if let Some((users, subscriptions)) = counts.get(&node.incarnation) {
                 (node.users, node.subscriptions) = (Some(*users), Some(*subscriptions));
             }
         }
@@ -146,7 +152,7 @@ impl Api {
     }
 }
 
-impl Owners {
+impl OwnerClient {
     /// The channels that have subscribers anywhere.
     async fn active_channels(&self, mut fields: Params<'_>) -> Result<ChannelsResult, ApiError> {
         let pattern: String = fields.optional("pattern")?.unwrap_or_default();
@@ -157,30 +163,31 @@ impl Owners {
                 "`pattern` has {length} bytes; at most {CHANNEL_BYTES_MAX} are allowed, as in names of channels"
             )));
         }
-        let wrong = |error| ApiError::BadRequest(format!("`pattern`: {error}"));
-        Pattern::parse(&pattern).map_err(wrong)?;
-        let (found, missing) = self.ask_nodes(Order::Channels { pattern: pattern.into() }).await?;
+        let invalid_pattern = |error| ApiError::BadRequest(format!("`pattern`: {error}"));
+        Pattern::parse(&pattern).map_err(invalid_pattern)?;
+        let (result, missing) =
+            self.control_all_nodes(ControlCommand::Channels { pattern: pattern.into() }).await?;
         let mut channels: BTreeMap<String, ChannelInfo> = BTreeMap::new();
-        for (_, found) in found {
-            let Found::Channels(found) = found else { continue };
-            for found in found.ok_or_else(too_many_channels)? {
-                let info = channels.entry(found.channel.to_string()).or_default();
-                info.num_clients += u64::from(found.clients);
+        for (_, result) in result {
+            let ControlResult::Channels(result) = result else { continue };
+            for result in result.ok_or_else(too_many_channels)? {
+                let info = channels.entry(result.channel.to_string()).or_default();
+                info.num_clients += u64::from(result.clients);
             }
         }
         Ok(ChannelsResult { channels, missing })
     }
 }
 
-impl dyn NodeFacts {
+impl dyn NodeContext {
     async fn status(&self, _: Params<'_>) -> Result<ClusterStatus, ApiError> {
         Ok(ClusterStatus { nodes: self.cluster().await })
     }
 
     /// The owner of a user or channel, and the next nodes; `#user` means the user.
-    async fn owner(&self, mut fields: Params<'_>) -> Result<Located, ApiError> {
+    async fn owner(&self, mut fields: Params<'_>) -> Result<KeyPlacement, ApiError> {
         let key: String = fields.required("key")?;
-        fields.no_others()?;
+        fields.reject_unknown()?;
         let channel = Channel::parse(&key)
             .map_err(|_| ApiError::BadRequest("`key` must have 1 to 255 bytes".to_owned()))?;
         Ok(self.locate(channel.key()).await)

@@ -7,14 +7,14 @@ use axum::response::Response;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::call::{BATCH_COMMANDS_MAX, raw, some_at_once};
+use super::call::{BATCH_COMMANDS_MAX, run_buffered, to_raw};
 use super::error::{ApiError, ErrorBody};
-use super::fields::Params;
-use super::values::as_one_request;
+use super::params::Params;
+use super::values::with_read_budget;
 use super::{Api, json, trace};
 use crate::config::ApiKey;
 
-struct PostedCommand<'a> {
+struct Command<'a> {
     id: Option<u32>,
     method: String,
     params: Option<&'a RawValue>,
@@ -42,44 +42,47 @@ pub(super) async fn post(
     State(api): State<Arc<Api>>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let asked = trace::asked(request.headers());
-    let (key, body) = api.admit(request).await?;
-    let commands = read(&body)?;
-    let answers = as_one_request(api.answer_all(key, &commands));
+    let parent_trace = trace::from_headers(request.headers());
+    let (key, body) = api.authenticate(request).await?;
+    let commands = parse_commands(&body)?;
+    let replies = with_read_budget(api.run_commands(key, &commands));
     // Callers split the answer at line feeds, so none follows the last line.
-    Ok(json(&trace::within(asked, answers).await.join("\n")))
+    Ok(json(&trace::scope(parent_trace, replies).await.join("\n")))
 }
 
 impl Api {
-    async fn answer_all(&self, key: &ApiKey, commands: &[PostedCommand<'_>]) -> Vec<String> {
+    async fn run_commands(&self, key: &ApiKey, commands: &[Command<'_>]) -> Vec<String> {
         let mut lines = Vec::with_capacity(commands.len());
         // Publications in a row don't wait for each other, because Go's library gives all of them
         // together one second. They start in their order, and channels keep it.
-        for row in commands.chunk_by(|one, next| one.publishes() && next.publishes()) {
-            let answers: Vec<_> = row.iter().map(|command| self.answer(key, command)).collect();
-            lines.extend(some_at_once(answers.into_iter()).await);
+        for group in
+            commands.chunk_by(|previous, next| previous.is_publication() && next.is_publication())
+        {
+            let replies: Vec<_> =
+                group.iter().map(|command| self.run_command(key, command)).collect();
+            lines.extend(run_buffered(replies.into_iter()).await);
         }
         lines
     }
 
-    async fn answer(&self, key: &ApiKey, command: &PostedCommand<'_>) -> String {
+    async fn run_command(&self, key: &ApiKey, command: &Command<'_>) -> String {
         let params = command.params.map_or("", RawValue::get);
         let outcome = match self.call(key, &command.method, params.as_bytes()).await {
             Ok(result) => CommandOutcome::Result(result),
             Err(error) => CommandOutcome::Error(error.body()),
         };
-        raw(&CommandReply { id: command.id, outcome }).get().to_owned()
+        to_raw(&CommandReply { id: command.id, outcome }).get().to_owned()
     }
 }
 
-fn read(body: &[u8]) -> Result<Vec<PostedCommand<'_>>, ApiError> {
+fn parse_commands(body: &[u8]) -> Result<Vec<Command<'_>>, ApiError> {
     let mut commands = Vec::new();
     for command in serde_json::Deserializer::from_slice(body).into_iter() {
         if commands.len() == BATCH_COMMANDS_MAX {
             return Err(ApiError::TooManyCommands(BATCH_COMMANDS_MAX));
         }
         let fields = command.map_err(|error| ApiError::Malformed(error.to_string()))?;
-        commands.push(PostedCommand::read(fields).map_err(|error| match error {
+        commands.push(Command::parse(fields).map_err(|error| match error {
             // The whole request fails, not one command of it.
             ApiError::BadRequest(reason) => ApiError::Malformed(reason),
             error => error,
@@ -91,8 +94,8 @@ fn read(body: &[u8]) -> Result<Vec<PostedCommand<'_>>, ApiError> {
     Ok(commands)
 }
 
-impl<'a> PostedCommand<'a> {
-    fn read(mut fields: Params<'a>) -> Result<Self, ApiError> {
+impl<'a> Command<'a> {
+    fn parse(mut fields: Params<'a>) -> Result<Self, ApiError> {
         Ok(Self {
             id: fields.optional("id")?,
             method: fields.required::<String>("method")?.to_ascii_lowercase(),
@@ -100,7 +103,7 @@ impl<'a> PostedCommand<'a> {
         })
     }
 
-    fn publishes(&self) -> bool {
+    fn is_publication(&self) -> bool {
         matches!(self.method.as_str(), "publish" | "broadcast")
     }
 }

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::content::for_clients;
+use super::content::client_payload;
 use super::error::ApiError;
-use super::fields::{Params, missing};
 use super::methods::*;
-use super::owners::Owners;
-use crate::protocol::codes::Disconnect;
+use super::owners::OwnerClient;
+use super::params::{Params, missing_field};
+use crate::protocol::codes::DisconnectCode;
 use crate::protocol::ids::ClientId;
-use crate::protocol::peer::{Act, Selection};
+use crate::protocol::peer::{ConnectionAction, ConnectionSelector};
 
 /// Clients without a user that are described in one answer. A user has far fewer connections.
 const ANONYMOUS_MAX: usize = 1_000;
@@ -27,86 +27,99 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "connections",
         right: Read,
-        does: "Describes the connections of a user.",
-        takes: &[OF_CLIENTS],
-        gives: &[need("connections", Map(&Object(DESCRIBED)), "By the id of the client.")],
+        summary: "Describes the connections of a user.",
+        params: &[USER_OR_ANONYMOUS_PARAM],
+        result: &[required(
+            "connections",
+            Map(&Object(CONNECTION_INFO)),
+            "By the id of the client.",
+        )],
         run: run!(owners.connections),
     },
     ApiMethod {
         name: "user_channels",
         right: Read,
-        does: "Lists the channels that a user's connections are subscribed to.",
-        takes: &[OF_CLIENTS],
-        gives: &[need("channels", Map(&Object(REACHED)), "By the name of the channel.")],
+        summary: "Lists the channels that a user's connections are subscribed to.",
+        params: &[USER_OR_ANONYMOUS_PARAM],
+        result: &[required(
+            "channels",
+            Map(&Object(CONNECTION_COUNT)),
+            "By the name of the channel.",
+        )],
         run: run!(owners.user_channels),
     },
     ApiMethod {
         name: "disconnect",
         right: Manage,
-        does: "Closes the connections of a user.",
-        takes: &[
-            OF_CLIENTS,
-            CONNECTION,
+        summary: "Closes the connections of a user.",
+        params: &[
+            USER_OR_ANONYMOUS_PARAM,
+            CONNECTION_FILTER,
             &[
-                may("whitelist", List(&CLIENT_ID, MANY), "The ids of connections that stay."),
-                may("disconnect", Object(FAREWELL), "What clients are told."),
+                optional(
+                    "whitelist",
+                    List(&CLIENT_ID, UNBOUNDED),
+                    "The ids of connections that stay.",
+                ),
+                optional("disconnect", Object(CLOSE_REASON), "What clients are told."),
             ],
         ],
-        gives: REACHED,
+        result: CONNECTION_COUNT,
         run: run!(owners.disconnect),
     },
     ApiMethod {
         name: "refresh",
         right: Manage,
-        does: "Says how long the connections of a user may stay.",
-        takes: &[
-            OF_CLIENTS,
-            CONNECTION,
+        summary: "Says how long the connections of a user may stay.",
+        params: &[
+            USER_OR_ANONYMOUS_PARAM,
+            CONNECTION_FILTER,
             &[
-                may("expired", Flag, "Whether their time is over."),
-                may("expire_at", Count, "When it is, in seconds of the Unix epoch."),
-                may("info", Json, "What others see of the connections from now on."),
+                optional("expired", Bool, "Whether their time is over."),
+                optional("expire_at", Unsigned, "When it is, in seconds of the Unix epoch."),
+                optional("info", Json, "What others see of the connections from now on."),
             ],
         ],
-        gives: REACHED,
+        result: CONNECTION_COUNT,
         run: run!(owners.refresh),
     },
 ];
 
-pub(super) const CONNECTION: &[FieldSpec] = &[
-    may("client", CLIENT_ID, "Only the connection with this id."),
-    may("session", CLIENT_ID, "Only the connection with this session id."),
+pub(super) const CONNECTION_FILTER: &[FieldSpec] = &[
+    optional("client", CLIENT_ID, "Only the connection with this id."),
+    optional("session", CLIENT_ID, "Only the connection with this session id."),
 ];
 /// 32 hexadecimal digits.
-const CLIENT_ID: FieldKind = Short(32);
-const FAREWELL: &[FieldSpec] = &[
-    may("code", Whole, "The close code, 3000 to 4999."),
-    may("reason", Short(REASON_BYTES_MAX), "The reason for the client."),
+const CLIENT_ID: FieldKind = BoundedText(32);
+const CLOSE_REASON: &[FieldSpec] = &[
+    optional("code", Integer, "The close code, 3000 to 4999."),
+    optional("reason", BoundedText(REASON_BYTES_MAX), "The reason for the client."),
 ];
-const REACHED: &[FieldSpec] = &[need("connections", Count, "The number of connections concerned.")];
-pub(super) const DESCRIBED: &[FieldSpec] = &[
-    need("client", Text, "The id of the client."),
-    may("user", Text, "The id of its user."),
-    may("app_name", Text, "What the client calls itself."),
-    may("app_version", Text, "The version that it names."),
-    may("transport", Text, "How it is connected."),
-    may("protocol", Text, "The format of its messages."),
-    need("node", Text, "The name of its node."),
-    may("connected_ms_ago", Count, "How long it has been there, in milliseconds."),
-    may("expire_at", Count, "When its token ends, in seconds of the Unix epoch."),
-    may("unread_bytes", Count, "Bytes that wait for it to read them."),
-    need("state", Object(STATE), "What it is subscribed to, and its token."),
+const CONNECTION_COUNT: &[FieldSpec] =
+    &[required("connections", Unsigned, "The number of connections concerned.")];
+pub(super) const CONNECTION_INFO: &[FieldSpec] = &[
+    required("client", Text, "The id of the client."),
+    optional("user", Text, "The id of its user."),
+    optional("app_name", Text, "What the client calls itself."),
+    optional("app_version", Text, "The version that it names."),
+    optional("transport", Text, "How it is connected."),
+    optional("protocol", Text, "The format of its messages."),
+    required("node", Text, "The name of its node."),
+    optional("connected_ms_ago", Unsigned, "How long it has been there, in milliseconds."),
+    optional("expire_at", Unsigned, "When its token ends, in seconds of the Unix epoch."),
+    optional("unread_bytes", Unsigned, "Bytes that wait for it to read them."),
+    required("state", Object(STATE), "What it is subscribed to, and its token."),
 ];
 const STATE: &[FieldSpec] = &[
-    need("channels", Map(&Json), "An empty object for each channel."),
-    need("connection_token", Object(TOKEN), "The token with which it came."),
+    required("channels", Map(&Json), "An empty object for each channel."),
+    required("connection_token", Object(TOKEN), "The token with which it came."),
 ];
 const TOKEN: &[FieldSpec] =
-    &[may("uid", Text, "Its `jti`."), may("issued_at", Count, "Its `iat`.")];
+    &[optional("uid", Text, "Its `jti`."), optional("issued_at", Unsigned, "Its `iat`.")];
 
 /// How many connections a call concerned.
 #[derive(Serialize, Default)]
-pub(super) struct Reached {
+pub(super) struct ConnectionCount {
     connections: usize,
 }
 
@@ -119,111 +132,122 @@ pub(super) struct ConnectionsResult {
 /// Result of `user_channels`.
 #[derive(Serialize)]
 pub(super) struct UserChannelsResult {
-    channels: BTreeMap<String, Reached>,
+    channels: BTreeMap<String, ConnectionCount>,
 }
 
 /// The parts of a connection's description that the API itself needs.
 #[derive(Deserialize)]
-pub(super) struct Described {
+pub(super) struct ConnectionInfo {
     client: String,
     pub(super) expire_at: Option<u64>,
-    pub(super) state: BriefState,
+    pub(super) state: ConnectionState,
 }
 
 #[derive(Deserialize)]
-pub(super) struct BriefState {
+pub(super) struct ConnectionState {
     channels: BTreeMap<String, serde::de::IgnoredAny>,
-    pub(super) connection_token: BriefToken,
+    pub(super) connection_token: ConnectionToken,
 }
 
 #[derive(Deserialize)]
-pub(super) struct BriefToken {
+pub(super) struct ConnectionToken {
     pub(super) uid: Option<String>,
 }
 
-impl Owners {
-    async fn disconnect(&self, mut fields: Params<'_>) -> Result<Reached, ApiError> {
+impl OwnerClient {
+    async fn disconnect(&self, mut fields: Params<'_>) -> Result<ConnectionCount, ApiError> {
         let whitelist: Vec<String> = fields.optional("whitelist")?.unwrap_or_default();
         let except = whitelist.iter().map(|client| client_id(client)).collect();
-        fields.unserved(&["label_filter", "all_users"])?;
+        fields.reject_unsupported(&["label_filter", "all_users"])?;
         let close: Option<Params<'_>> = fields.optional("disconnect")?;
-        let of = Selection { except, ..selection(&mut fields)? };
+        let selection = ConnectionSelector { except, ..parse_selection(&mut fields)? };
         let user: String = fields.required("user")?;
-        let usual = || {
-            let code = Disconnect::ForceDisconnect;
+        let default_reason = || {
+            let code = DisconnectCode::ForceDisconnect;
             (code.code(), code.reason().into())
         };
-        let (code, reason) = close.map(close_with).transpose()?.flatten().unwrap_or_else(usual);
-        self.reach(&user, of, Act::Close { code, reason }).await
+        let (code, reason) =
+            close.map(parse_close_reason).transpose()?.flatten().unwrap_or_else(default_reason);
+        self.apply_and_count(&user, selection, ConnectionAction::Close { code, reason }).await
     }
 
-    async fn refresh(&self, mut fields: Params<'_>) -> Result<Reached, ApiError> {
-        fields.unserved(&["label_filter", "all_users"])?;
+    async fn refresh(&self, mut fields: Params<'_>) -> Result<ConnectionCount, ApiError> {
+        fields.reject_unsupported(&["label_filter", "all_users"])?;
         let info = match fields.optional("info")? {
-            Some(json) => for_clients("info", json)?,
+            Some(json) => client_payload("info", json)?,
             None => Bytes::new(),
         };
-        let of = selection(&mut fields)?;
+        let selection = parse_selection(&mut fields)?;
         let expired = fields.optional("expired")?.unwrap_or_default();
-        let expires = fields.optional("expire_at")?;
+        let expires_at = fields.optional("expire_at")?;
         let user: String = fields.required("user")?;
-        let over = Disconnect::Expired;
-        let act = match info {
-            _ if expired => Act::Close { code: over.code(), reason: over.reason().into() },
-            info if info.is_empty() => Act::Refresh(expires),
-            info => Act::Renew { expires, info },
+        let expiry_code = DisconnectCode::Expired;
+        let action = match info {
+            _ if expired => ConnectionAction::Close {
+                code: expiry_code.code(),
+                reason: expiry_code.reason().into(),
+            },
+            info if info.is_empty() => ConnectionAction::Refresh(expires_at),
+            info => ConnectionAction::Renew { expires: expires_at, info },
         };
-        self.reach(&user, of, act).await
+        self.apply_and_count(&user, selection, action).await
     }
 
     /// Describes the connections of a user, or those of anonymous clients.
     async fn describe(&self, user: &str) -> Result<Vec<Bytes>, ApiError> {
-        let all = Selection::default;
+        let all = ConnectionSelector::default;
         if user.is_empty() {
-            let there = self.order(user, all(), Act::Count).await?.len();
-            if there > ANONYMOUS_MAX {
+            let count = self.control_connections(user, all(), ConnectionAction::Count).await?.len();
+            if count > ANONYMOUS_MAX {
                 return Err(ApiError::LimitExceeded(format!(
-                    "{there} clients have no user; at most {ANONYMOUS_MAX} can be listed"
+                    "{count} clients have no user; at most {ANONYMOUS_MAX} can be listed"
                 )));
             }
         }
-        self.order(user, all(), Act::Describe).await
+        self.control_connections(user, all(), ConnectionAction::Describe).await
     }
 
     async fn connections(&self, mut fields: Params<'_>) -> Result<ConnectionsResult, ApiError> {
-        fields.unserved(&["expression"])?;
+        fields.reject_unsupported(&["expression"])?;
         let user: String = fields.required("user")?;
-        let found = self.describe(&user).await?;
-        let connections = found.iter().filter_map(|json| {
+        let descriptions = self.describe(&user).await?;
+        let connections = descriptions.iter().filter_map(|json| {
             let description = serde_json::from_slice(json).ok()?;
-            Some((serde_json::from_slice::<Described>(json).ok()?.client, description))
+            Some((serde_json::from_slice::<ConnectionInfo>(json).ok()?.client, description))
         });
         Ok(ConnectionsResult { connections: connections.collect() })
     }
 
     async fn user_channels(&self, mut fields: Params<'_>) -> Result<UserChannelsResult, ApiError> {
         let user: String = fields.required("user")?;
-        fields.no_others()?;
-        let found = self.describe(&user).await?;
-        let mut channels: BTreeMap<String, Reached> = BTreeMap::new();
-        for channel in
-            described(&found).flat_map(|connection| connection.state.channels.into_keys())
+        fields.reject_unknown()?;
+        let descriptions = self.describe(&user).await?;
+        let mut channels: BTreeMap<String, ConnectionCount> = BTreeMap::new();
+        for channel in parse_descriptions(&descriptions)
+            .flat_map(|connection| connection.state.channels.into_keys())
         {
             channels.entry(channel).or_default().connections += 1;
         }
         Ok(UserChannelsResult { channels })
     }
 
-    async fn reach(&self, user: &str, of: Selection, act: Act) -> Result<Reached, ApiError> {
-        Ok(Reached { connections: self.order(user, of, act).await?.len() })
+    async fn apply_and_count(
+        &self,
+        user: &str,
+        selection: ConnectionSelector,
+        action: ConnectionAction,
+    ) -> Result<ConnectionCount, ApiError> {
+        Ok(ConnectionCount {
+            connections: self.control_connections(user, selection, action).await?.len(),
+        })
     }
 }
 
-pub(super) fn described(found: &[Bytes]) -> impl Iterator<Item = Described> {
-    found.iter().filter_map(|json| serde_json::from_slice(json).ok())
+pub(super) fn parse_descriptions(descriptions: &[Bytes]) -> impl Iterator<Item = ConnectionInfo> {
+    descriptions.iter().filter_map(|json| serde_json::from_slice(json).ok())
 }
 
-fn close_with(mut fields: Params<'_>) -> Result<Option<(u16, Arc<str>)>, ApiError> {
+fn parse_close_reason(mut fields: Params<'_>) -> Result<Option<(u16, Arc<str>)>, ApiError> {
     let code: Option<u16> = fields.optional("code")?;
     let reason: String = fields.optional("reason")?.unwrap_or_default();
     if reason.len() > REASON_BYTES_MAX {
@@ -240,21 +264,21 @@ fn close_with(mut fields: Params<'_>) -> Result<Option<(u16, Arc<str>)>, ApiErro
             CLOSE_CODES.end()
         ))),
         None if reason.is_empty() => Ok(None),
-        None => Err(missing("disconnect.code")),
+        None => Err(missing_field("disconnect.code")),
     }
 }
 
 /// The connections of a user that `client` and `session` name; all, if neither is there.
-pub(super) fn selection(fields: &mut Params<'_>) -> Result<Selection, ApiError> {
+pub(super) fn parse_selection(fields: &mut Params<'_>) -> Result<ConnectionSelector, ApiError> {
     let mut id = |name| -> Result<Option<ClientId>, ApiError> {
         let text: Option<String> = fields.optional(name)?;
         Ok(text.map(|text| client_id(&text)))
     };
-    Ok(Selection { client: id("client")?, session: id("session")?, except: Vec::new() })
+    Ok(ConnectionSelector { client: id("client")?, session: id("session")?, except: Vec::new() })
 }
 
 /// The connection with this id. A service may keep ids of other servers, or of connections that are long gone: that is no
 /// mistake, and the call concerns nobody.
 fn client_id(text: &str) -> ClientId {
-    text.parse().unwrap_or(ClientId::NOBODY)
+    text.parse().unwrap_or(ClientId::INVALID)
 }

@@ -7,14 +7,14 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::channels::{PublicationKeys, Publishing};
+use super::channels::{KeyedMessage, PublicationKeys};
 use super::error::ApiError;
-use super::fields::Params;
 use super::methods::*;
+use super::params::Params;
 use crate::protocol::message::{Message, TAG_BYTES_MAX};
 use crate::protocol::payload::{self, Payload, PayloadError};
 use crate::protocol::time::WallClock;
-use crate::protocol::version::key_of;
+use crate::protocol::version::version_key;
 
 /// Maximum number of tags: they travel with every copy of a publication.
 const TAGS_MAX: usize = 32;
@@ -23,20 +23,24 @@ const KEY_BYTES_MAX: usize = 255;
 
 /// The parameters of `publish` and `broadcast` that don't name channels.
 pub(super) const CONTENT: &[FieldSpec] = &[
-    may("data", Json, "What subscribers get. Needed unless `b64data` is there."),
-    may("b64data", Base64, "The same as any bytes, in base64."),
-    may("tags", Map(&Text), "Texts beside the data, by which clients can filter."),
-    may("skip_history", Flag, "Whether the publication isn't kept."),
-    may(
+    optional("data", Json, "What subscribers get. Needed unless `b64data` is there."),
+    optional("b64data", Base64, "The same as any bytes, in base64."),
+    optional("tags", Map(&Text), "Texts beside the data, by which clients can filter."),
+    optional("skip_history", Bool, "Whether the publication isn't kept."),
+    optional(
         "delta",
-        Flag,
+        Bool,
         "Clients that ask for it get only what changed. So they do without it, too.",
     ),
-    may("idempotency_key", KEY, "A second publication with this key isn't published again."),
-    may("version", Count, "It isn't published if the channel has had this version or a later one."),
-    may("version_epoch", KEY, "Versions of different epochs aren't compared."),
+    optional("idempotency_key", KEY, "A second publication with this key isn't published again."),
+    optional(
+        "version",
+        Unsigned,
+        "It isn't published if the channel has had this version or a later one.",
+    ),
+    optional("version_epoch", KEY, "Versions of different epochs aren't compared."),
 ];
-const KEY: FieldKind = Short(KEY_BYTES_MAX);
+const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
 
 /// The same, as a caller gave them.
 #[derive(Default)]
@@ -54,11 +58,11 @@ pub(super) struct PublishFields<'a> {
 
 impl<'a> PublishFields<'a> {
     /// Only data.
-    pub(super) fn of(data: &'a RawValue) -> Self {
+    pub(super) fn from_data(data: &'a RawValue) -> Self {
         Self { data: Some(data), ..Self::default() }
     }
 
-    pub(super) fn read(mut fields: Params<'a>) -> Result<Self, ApiError> {
+    pub(super) fn parse(mut fields: Params<'a>) -> Result<Self, ApiError> {
         // It asks for what is done anyway, if the channel's options allow it.
         let _delta: Option<bool> = fields.optional("delta")?;
         Ok(Self {
@@ -72,14 +76,18 @@ impl<'a> PublishFields<'a> {
         })
     }
 
-    /// The message and its keys, if they are within the limits. `most`: bytes of its data.
-    pub(super) fn into_message(self, most: usize, wall: WallClock) -> Result<Publishing, ApiError> {
-        let keys = keys(self.idempotency_key, self.version, &self.version_epoch)?;
+    /// The message and its keys, if they are within the limits. `max_bytes`: bytes of its data.
+    pub(super) fn into_message(
+        self,
+        max_bytes: usize,
+        wall_clock: WallClock,
+    ) -> Result<KeyedMessage, ApiError> {
+        let keys = publication_keys(self.idempotency_key, self.version, &self.version_epoch)?;
         let data = match (self.b64data, self.data) {
-            (Some(text), _) => from_base64("b64data", &text, most)?,
+            (Some(text), _) => from_base64("b64data", &text, max_bytes)?,
             (None, Some(data)) => {
-                check_length(data.get().len(), most)?;
-                for_clients("data", data)?
+                check_length(data.get().len(), max_bytes)?;
+                client_payload("data", data)?
             }
             (None, None) => return Err(ApiError::BadRequest("`data` is missing".to_owned())),
         };
@@ -90,19 +98,19 @@ impl<'a> PublishFields<'a> {
             )));
         }
         // Clients only display this time.
-        let time_ms = u64::try_from(wall().as_millis()).unwrap_or(u64::MAX);
+        let time_ms = u64::try_from(wall_clock().as_millis()).unwrap_or(u64::MAX);
         let message = Message { data, info: None, tags: self.tags, time_ms };
         Ok((Arc::new(message), keys))
     }
 }
 
-fn keys(
+fn publication_keys(
     idempotency_key: Option<String>,
     version: u64,
     version_epoch: &str,
 ) -> Result<PublicationKeys, ApiError> {
-    let given = idempotency_key.as_deref().unwrap_or_default();
-    for (field, text) in [("idempotency_key", given), ("version_epoch", version_epoch)] {
+    let key = idempotency_key.as_deref().unwrap_or_default();
+    for (field, text) in [("idempotency_key", key), ("version_epoch", version_epoch)] {
         let length = text.len();
         if length > KEY_BYTES_MAX {
             return Err(ApiError::LimitExceeded(format!(
@@ -113,31 +121,33 @@ fn keys(
             return Err(ApiError::BadRequest(format!("`{field}` has a NUL character")));
         }
     }
-    let version = (version > 0).then(|| key_of(version_epoch, version));
+    let version = (version > 0).then(|| version_key(version_epoch, version));
     Ok(PublicationKeys { idempotency: idempotency_key.map(Arc::from), version })
 }
 
 /// Reads a payload in base64, which holds any bytes. Their number is what counts against the limit.
-pub(super) fn from_base64(field: &str, text: &str, most: usize) -> Result<Bytes, ApiError> {
+pub(super) fn from_base64(field: &str, text: &str, max_bytes: usize) -> Result<Bytes, ApiError> {
     let bytes = STANDARD
         .decode(text)
         .map_err(|_| ApiError::BadRequest(format!("`{field}` is not base64")))?;
-    check_length(bytes.len(), most)?;
-    Payload::Bytes(&bytes).carried().map_err(|error| unreadable(field, error))
+    check_length(bytes.len(), max_bytes)?;
+    Payload::Bytes(&bytes).to_internal().map_err(|error| invalid_payload(field, error))
 }
 
-fn check_length(bytes: usize, most: usize) -> Result<(), ApiError> {
-    if bytes <= most {
+fn check_length(bytes: usize, max_bytes: usize) -> Result<(), ApiError> {
+    if bytes <= max_bytes {
         return Ok(());
     }
-    Err(ApiError::LimitExceeded(format!("`data` has {bytes} bytes; at most {most} are allowed")))
+    Err(ApiError::LimitExceeded(format!(
+        "`data` has {bytes} bytes; at most {max_bytes} are allowed"
+    )))
 }
 
 /// The JSON of a field in the form that clients get; an error if some client couldn't read it. Line
 /// breaks end a client's frame, so they become spaces; in JSON text they are only white space.
-pub(super) fn for_clients(field: &str, json: &RawValue) -> Result<Bytes, ApiError> {
+pub(super) fn client_payload(field: &str, json: &RawValue) -> Result<Bytes, ApiError> {
     let text = json.get();
-    payload::check(text).map_err(|error| unreadable(field, error))?;
+    payload::check(text).map_err(|error| invalid_payload(field, error))?;
     Ok(if text.contains(['\n', '\r']) {
         Bytes::from(text.replace(['\n', '\r'], " "))
     } else {
@@ -145,6 +155,6 @@ pub(super) fn for_clients(field: &str, json: &RawValue) -> Result<Bytes, ApiErro
     })
 }
 
-fn unreadable(field: &str, error: PayloadError) -> ApiError {
+fn invalid_payload(field: &str, error: PayloadError) -> ApiError {
     ApiError::BadRequest(format!("`{field}`: {error}"))
 }

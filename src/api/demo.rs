@@ -27,7 +27,7 @@ const HEADERS: [(HeaderName, &str); 3] = [
 
 /// A node that the page links to.
 #[derive(Serialize)]
-struct Neighbour {
+struct DemoNode {
     name: String,
     url: String,
     state: NodeState,
@@ -47,11 +47,11 @@ pub(super) async fn nodes(State(api): State<Arc<Api>>) -> Response {
     if !api.owners.channels.dev {
         return StatusCode::NOT_FOUND.into_response();
     }
-    let neighbours = api.facts.cluster().await.into_iter().map(|node| Neighbour {
+    let nodes = api.context.cluster().await.into_iter().map(|node| DemoNode {
         name: node.name.to_string(),
         url: node.client_url,
         state: node.state,
     });
-    let anywhere = [(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")];
-    (anywhere, Json(neighbours.collect::<Vec<_>>())).into_response()
+    let cors = [(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")];
+    (cors, Json(nodes.collect::<Vec<_>>())).into_response()
 }

@@ -5,8 +5,8 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::intake::UnreadBody;
 use crate::protocol::codes::ErrorCode;
+use crate::request_body::BodyError;
 
 /// Why a call failed. Unless the variant says otherwise, nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -22,7 +22,7 @@ pub enum ApiError {
     Malformed(String),
     /// The body wasn't read to its end.
     #[error("{words}: {why}", words = unread(*.0).message(), why = .0)]
-    Unread(UnreadBody),
+    BodyRead(BodyError),
     /// The body is JSON, but not what the method takes.
     #[error("bad request: {0}")]
     BadRequest(String),
@@ -49,7 +49,7 @@ pub enum ApiError {
     Refused(ErrorCode),
     /// The operator's backend refused, with an error of its own.
     #[error("{message}")]
-    Told {
+    Backend {
         /// Its number.
         code: u32,
         /// Its text.
@@ -63,7 +63,7 @@ pub enum ApiError {
     Unreachable(String),
     /// No answer in time: whether it was done is unknown.
     #[error("internal server error: no answer in time, so whether it was done is unknown")]
-    NoAnswer,
+    Timeout,
 }
 
 /// The error as `cent` reads it.
@@ -85,9 +85,11 @@ impl ApiError {
         match self {
             Self::Unauthorized(_) => ErrorCode::Unauthorized,
             Self::PermissionDenied(_) => ErrorCode::PermissionDenied,
-            Self::Malformed(_) | Self::BadRequest(_) | Self::Told { .. } => ErrorCode::BadRequest,
+            Self::Malformed(_) | Self::BadRequest(_) | Self::Backend { .. } => {
+                ErrorCode::BadRequest
+            }
             Self::TooManyCommands(_) | Self::LimitExceeded(_) => ErrorCode::LimitExceeded,
-            Self::Unread(why) => unread(*why),
+            Self::BodyRead(error) => unread(*error),
             Self::UnknownChannel(_) => ErrorCode::UnknownChannel,
             Self::NotAvailable(_) => ErrorCode::NotAvailable,
             Self::MethodNotFound(_) => ErrorCode::MethodNotFound,
@@ -95,19 +97,19 @@ impl ApiError {
             Self::Refused(code) => *code,
             Self::Busy => ErrorCode::TooManyRequests,
             Self::Unreachable(_) => ErrorCode::NoReplica,
-            Self::NoAnswer => ErrorCode::Internal,
+            Self::Timeout => ErrorCode::Internal,
         }
     }
 
     /// Whether the same call may succeed later.
-    pub fn passes(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         matches!(
             self,
             Self::Busy
                 | Self::Unreachable(_)
-                | Self::NoAnswer
-                | Self::Unread(UnreadBody::Late | UnreadBody::NoMemory)
-        ) || matches!(self, Self::Refused(code) if code.temporary())
+                | Self::Timeout
+                | Self::BodyRead(BodyError::Timeout | BodyError::NoMemory)
+        ) || matches!(self, Self::Refused(code) if code.is_temporary())
     }
 
     /// The HTTP status: 200 for errors of a call that was understood, as clients of this API expect.
@@ -115,19 +117,19 @@ impl ApiError {
         match self {
             Self::Unauthorized(_) => StatusCode::UNAUTHORIZED,
             Self::Malformed(_) => StatusCode::BAD_REQUEST,
-            Self::Unread(UnreadBody::TooLong(_)) | Self::TooManyCommands(_) => {
+            Self::BodyRead(BodyError::TooLarge(_)) | Self::TooManyCommands(_) => {
                 StatusCode::PAYLOAD_TOO_LARGE
             }
-            Self::Unread(UnreadBody::Late) => StatusCode::REQUEST_TIMEOUT,
-            Self::Unread(UnreadBody::CutOff) => StatusCode::BAD_REQUEST,
-            Self::Unread(UnreadBody::NoMemory) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::BodyRead(BodyError::Timeout) => StatusCode::REQUEST_TIMEOUT,
+            Self::BodyRead(BodyError::Truncated) => StatusCode::BAD_REQUEST,
+            Self::BodyRead(BodyError::NoMemory) => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::OK,
         }
     }
 
-    /// The answer to a caller for whom [`is_told_by_status`] holds: Centrifugo's HTTP status for
+    /// The answer to a caller for whom [`wants_http_status`] holds: Centrifugo's HTTP status for
     /// the code, with the error as the whole body.
-    pub(super) fn by_status(&self) -> Response {
+    pub(super) fn to_status_response(&self) -> Response {
         let status = match (self.status(), self.code()) {
             (StatusCode::OK, code) => match code {
                 ErrorCode::PermissionDenied => StatusCode::FORBIDDEN,
@@ -149,7 +151,7 @@ impl ApiError {
 
     pub(super) fn body(&self) -> ErrorBody {
         let code = match self {
-            Self::Told { code, .. } => *code,
+            Self::Backend { code, .. } => *code,
             error => error.code().code(),
         };
         ErrorBody { code, message: self.to_string() }
@@ -159,7 +161,7 @@ impl ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut response = (self.status(), Json(ErrorReply { error: self.body() })).into_response();
-        if matches!(self, Self::Unauthorized(_) | Self::Unread(_)) {
+        if matches!(self, Self::Unauthorized(_) | Self::BodyRead(_)) {
             // The body isn't read to its end, so the caller can't use the connection again.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -167,23 +169,23 @@ impl IntoResponse for ApiError {
     }
 }
 
-impl From<UnreadBody> for ApiError {
-    fn from(why: UnreadBody) -> Self {
-        Self::Unread(why)
+impl From<BodyError> for ApiError {
+    fn from(error: BodyError) -> Self {
+        Self::BodyRead(error)
     }
 }
 
 /// The code for a body that wasn't read to its end.
-fn unread(why: UnreadBody) -> ErrorCode {
-    match why {
-        UnreadBody::Late | UnreadBody::CutOff => ErrorCode::BadRequest,
-        UnreadBody::TooLong(_) => ErrorCode::LimitExceeded,
-        UnreadBody::NoMemory => ErrorCode::NoMemory,
+fn unread(error: BodyError) -> ErrorCode {
+    match error {
+        BodyError::Timeout | BodyError::Truncated => ErrorCode::BadRequest,
+        BodyError::TooLarge(_) => ErrorCode::LimitExceeded,
+        BodyError::NoMemory => ErrorCode::NoMemory,
     }
 }
 
 /// Whether the caller sees only by the HTTP status that a call failed.
-pub(super) fn is_told_by_status(headers: &HeaderMap) -> bool {
+pub(super) fn wants_http_status(headers: &HeaderMap) -> bool {
     headers.get("x-centrifugo-error-mode").is_some_and(|mode| mode == "transport")
 }
 
@@ -192,30 +194,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_begin_with_the_words_of_their_code() {
-        let why = || "why".to_owned();
+    fn messages_start_with_the_text_of_their_code() {
+        let reason = || "why".to_owned();
         for error in [
             ApiError::Unauthorized("why"),
-            ApiError::PermissionDenied(why()),
-            ApiError::Malformed(why()),
-            ApiError::Unread(UnreadBody::Late),
-            ApiError::Unread(UnreadBody::CutOff),
-            ApiError::Unread(UnreadBody::TooLong(1)),
-            ApiError::Unread(UnreadBody::NoMemory),
+            ApiError::PermissionDenied(reason()),
+            ApiError::Malformed(reason()),
+            ApiError::BodyRead(BodyError::Timeout),
+            ApiError::BodyRead(BodyError::Truncated),
+            ApiError::BodyRead(BodyError::TooLarge(1)),
+            ApiError::BodyRead(BodyError::NoMemory),
             ApiError::TooManyCommands(1),
-            ApiError::BadRequest(why()),
-            ApiError::LimitExceeded(why()),
-            ApiError::UnknownChannel(why()),
-            ApiError::NotAvailable(why()),
-            ApiError::MethodNotFound(why()),
+            ApiError::BadRequest(reason()),
+            ApiError::LimitExceeded(reason()),
+            ApiError::UnknownChannel(reason()),
+            ApiError::NotAvailable(reason()),
+            ApiError::MethodNotFound(reason()),
             ApiError::UnknownPosition,
             ApiError::Refused(ErrorCode::PermissionDenied),
             ApiError::Busy,
-            ApiError::Unreachable(why()),
-            ApiError::NoAnswer,
+            ApiError::Unreachable(reason()),
+            ApiError::Timeout,
         ] {
-            let (message, words) = (error.to_string(), error.code().message());
-            let detail = message.strip_prefix(words).unwrap_or_else(|| panic!("{message}"));
+            let (message, prefix) = (error.to_string(), error.code().message());
+            let detail = message.strip_prefix(prefix).unwrap_or_else(|| panic!("{message}"));
             assert!(detail.is_empty() || detail.starts_with(": "), "{message}");
         }
     }

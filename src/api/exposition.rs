@@ -13,15 +13,15 @@ pub(super) enum MetricsFormat {
 
 impl MetricsFormat {
     /// The format that a request likes best; without a preference, OpenMetrics.
-    pub(super) fn wanted(headers: &HeaderMap) -> Self {
+    pub(super) fn negotiate(headers: &HeaderMap) -> Self {
         let ranges: Vec<&str> = headers
             .get_all(header::ACCEPT)
             .iter()
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','))
             .collect();
-        let liked = |kind, subtype| quality(&ranges, kind, subtype);
-        match liked("text", "plain") > liked("application", "openmetrics-text") {
+        let quality_of = |kind, subtype| quality(&ranges, kind, subtype);
+        match quality_of("text", "plain") > quality_of("application", "openmetrics-text") {
             true => Self::Text,
             false => Self::OpenMetrics,
         }
@@ -35,47 +35,47 @@ impl MetricsFormat {
     }
 
     /// Brings what is in OpenMetrics into this format.
-    pub(super) fn write(self, open_metrics: String) -> String {
+    pub(super) fn convert(self, open_metrics: String) -> String {
         match self {
             Self::OpenMetrics => open_metrics,
-            Self::Text => as_text(&open_metrics),
+            Self::Text => to_text_format(&open_metrics),
         }
     }
 }
 
 /// How much a request likes a media type, by the range that names it most exactly (RFC 9110, 12.5.1).
 fn quality(ranges: &[&str], kind: &str, subtype: &str) -> f32 {
-    let named = ranges.iter().filter_map(|range| {
+    let matching = ranges.iter().filter_map(|range| {
         let mut parts = range.split(';').map(str::trim);
-        let (its_kind, its_subtype) = parts.next()?.split_once('/')?;
-        let exactness = match (its_kind, its_subtype) {
+        let (range_kind, range_subtype) = parts.next()?.split_once('/')?;
+        let specificity = match (range_kind, range_subtype) {
             ("*", "*") => 1,
             (it, "*") if it.eq_ignore_ascii_case(kind) => 2,
             (it, sub) if it.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => 3,
             _ => return None,
         };
         let quality = parts.find_map(|part| part.strip_prefix("q=").or(part.strip_prefix("Q=")));
-        Some((exactness, quality.map_or(Some(1.0), |text| text.parse().ok())?))
+        Some((specificity, quality.map_or(Some(1.0), |text| text.parse().ok())?))
     });
-    named.max_by_key(|(exactness, _)| *exactness).map_or(0.0, |(_, quality)| quality)
+    matching.max_by_key(|(specificity, _)| *specificity).map_or(0.0, |(_, quality)| quality)
 }
 
 /// In the older format, the head of a metric has the name of its samples, and some types don't exist.
-fn as_text(open_metrics: &str) -> String {
+fn to_text_format(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut help = "";
     for line in open_metrics.lines() {
-        let mut words = line.splitn(4, ' ');
-        match (words.next(), words.next(), words.next(), words.next()) {
-            (Some("#"), Some("HELP"), Some(_), words) => help = words.unwrap_or_default(),
+        let mut tokens = line.splitn(4, ' ');
+        match (tokens.next(), tokens.next(), tokens.next(), tokens.next()) {
+            (Some("#"), Some("HELP"), Some(_), tokens) => help = tokens.unwrap_or_default(),
             (Some("#"), Some("TYPE"), Some(name), Some(kind)) => {
-                let (end, kind) = match kind {
+                let (suffix, kind) = match kind {
                     "counter" => ("_total", kind),
                     "info" => ("_info", "gauge"),
                     "unknown" => ("", "untyped"),
                     _ => ("", kind),
                 };
-                text += &format!("# HELP {name}{end} {help}\n# TYPE {name}{end} {kind}\n");
+                text += &format!("# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}\n");
             }
             (Some("#"), ..) => {}
             _ => text.extend([line, "\n"]),
@@ -94,27 +94,27 @@ mod tests {
 
     use super::*;
 
-    fn wanted(accept: &str) -> MetricsFormat {
+    fn negotiate(accept: &str) -> MetricsFormat {
         let headers = [(header::ACCEPT, accept.parse().expect("a value"))];
-        MetricsFormat::wanted(&headers.into_iter().collect())
+        MetricsFormat::negotiate(&headers.into_iter().collect())
     }
 
     #[test]
-    fn only_those_get_the_older_format_who_prefer_it() {
-        assert_eq!(MetricsFormat::wanted(&HeaderMap::new()), MetricsFormat::OpenMetrics);
+    fn the_text_format_is_used_only_if_the_request_prefers_it() {
+        assert_eq!(MetricsFormat::negotiate(&HeaderMap::new()), MetricsFormat::OpenMetrics);
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.6,text/plain;version=0.0.4;q=0.5,*/*;q=0.4";
         let browser = "text/html,application/xhtml+xml,*/*;q=0.8";
         for accept in [prometheus, browser, "*/*", "", "image/png", "text/plain;q=x"] {
-            assert_eq!(wanted(accept), MetricsFormat::OpenMetrics, "{accept}");
+            assert_eq!(negotiate(accept), MetricsFormat::OpenMetrics, "{accept}");
         }
         let telegraf = "application/vnd.google.protobuf;q=0.7,text/plain;version=0.0.4;q=0.3";
         for accept in [telegraf, "text/plain", "Text/*", "text/plain, */*;q=0.1"] {
-            assert_eq!(wanted(accept), MetricsFormat::Text, "{accept}");
+            assert_eq!(negotiate(accept), MetricsFormat::Text, "{accept}");
         }
     }
 
     #[test]
-    fn the_older_format_has_its_own_names_and_types() {
+    fn the_text_format_has_its_own_names_and_types() {
         let mut registry = Registry::default();
         registry.register("calls", "Calls", Counter::<u64>::default());
         registry.register("level", "A level", Gauge::<i64>::default());
@@ -124,7 +124,7 @@ mod tests {
         let expected = "# HELP calls_total Calls.\n# TYPE calls_total counter\ncalls_total 0\n\
                         # HELP level A level.\n# TYPE level gauge\nlevel 0\n\
                         # HELP build_info The build.\n# TYPE build_info gauge\nbuild_info{version=\"1 2\"} 1\n";
-        assert_eq!(MetricsFormat::Text.write(text.clone()), expected);
-        assert_eq!(MetricsFormat::OpenMetrics.write(text.clone()), text);
+        assert_eq!(MetricsFormat::Text.convert(text.clone()), expected);
+        assert_eq!(MetricsFormat::OpenMetrics.convert(text.clone()), text);
     }
 }

@@ -6,23 +6,25 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::Api;
-use super::connections::DESCRIBED;
+use super::cluster_query::{
+    ClusterQuery, FindResponse, QueryTarget, SubscribedClient, UserIncident,
+};
+use super::connections::CONNECTION_INFO;
 use super::error::ApiError;
-use super::fields::Params;
 use super::methods::*;
-use super::owners::Owners;
-use super::question::{AskedNodes, ClusterQuestion, NodeKnowledge, SubscribedClient, UserIncident};
-use super::report::{Located, NodeReport};
-use crate::delivery::pattern::escaped;
+use super::owners::OwnerClient;
+use super::params::Params;
+use super::report::{KeyPlacement, NodeReport};
+use crate::delivery::pattern::escape;
 use crate::protocol::channel::{CHANNEL_BYTES_MAX, Channel};
 use crate::protocol::ids::NodeName;
-use crate::protocol::peer::{Act, Found, Order, Selection};
+use crate::protocol::peer::{ConnectionAction, ConnectionSelector, ControlCommand, ControlResult};
 
 mod hints;
-mod history_end;
+mod history_tail;
 mod search_text;
 
-use history_end::HistoryEnd;
+use history_tail::HistoryTail;
 use search_text::SearchText;
 
 /// Names in the list of similar ones.
@@ -33,47 +35,67 @@ const SUBSCRIBERS_MAX: usize = 50;
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "find",
     right: Read,
-    does: "Shows a user or a channel, and why messages may not arrive.",
-    takes: &[&[need("name", CHANNEL, "The id of a user or the name of a channel.")]],
-    gives: &[
-        may("owner", Text, "The node that decides for it."),
-        need("followers", List(&Text, MANY), "The nodes that hold copies for the owner."),
-        may("user", Object(FOUND_USER), "The user of this id, if there is one."),
-        may("channel", Object(FOUND_CHANNEL), "The channel of this name, if it is used."),
-        need(
+    summary: "Shows a user or a channel, and why messages may not arrive.",
+    params: &[&[required("name", CHANNEL, "The id of a user or the name of a channel.")]],
+    result: &[
+        optional("owner", Text, "The node that decides for it."),
+        required("followers", List(&Text, UNBOUNDED), "The nodes that hold copies for the owner."),
+        optional("user", Object(USER_DETAILS), "The user of this id, if there is one."),
+        optional("channel", Object(CHANNEL_DETAILS), "The channel of this name, if it is used."),
+        required(
             "unused",
-            Flag,
+            Bool,
             "Whether a channel may have this name, and nobody is known to use it.",
         ),
-        need("similar", List(&Text, MANY), "If nothing was found, names that contain this one."),
-        need("hints", List(&Text, MANY), "Why messages may not arrive, in sentences."),
-        may("missing", List(&Text, MANY), "Nodes that didn't answer."),
+        required(
+            "similar",
+            List(&Text, UNBOUNDED),
+            "If nothing was found, names that contain this one.",
+        ),
+        required("hints", List(&Text, UNBOUNDED), "Why messages may not arrive, in sentences."),
+        optional("missing", List(&Text, UNBOUNDED), "Nodes that didn't answer."),
     ],
     run: run!(find),
 }];
-const FOUND_USER: &[FieldSpec] = &[
-    need("user", Text, "The id of the user."),
-    need("online", Flag, "Whether the user is connected."),
-    may("last_seen_ms_ago", Count, "How long the user has been away, in milliseconds."),
-    need("connections", List(&Object(DESCRIBED), MANY), "As `connections` describes them."),
-    may("inbox", Object(KEPT), "What was sent to the user, if inboxes have a history."),
+const USER_DETAILS: &[FieldSpec] = &[
+    required("user", Text, "The id of the user."),
+    required("online", Bool, "Whether the user is connected."),
+    optional("last_seen_ms_ago", Unsigned, "How long the user has been away, in milliseconds."),
+    required(
+        "connections",
+        List(&Object(CONNECTION_INFO), UNBOUNDED),
+        "As `connections` describes them.",
+    ),
+    optional(
+        "inbox",
+        Object(HISTORY_TAIL),
+        "What was sent to the user, if inboxes have a history.",
+    ),
 ];
-const KEPT: &[FieldSpec] = &[
-    need("offset", Count, "The offset of the last publication."),
-    need("publications", Json, "The last publications as `history` gives them, the latest first."),
+const HISTORY_TAIL: &[FieldSpec] = &[
+    required("offset", Unsigned, "The offset of the last publication."),
+    required(
+        "publications",
+        Json,
+        "The last publications as `history` gives them, the latest first.",
+    ),
 ];
-const FOUND_CHANNEL: &[FieldSpec] = &[
-    need("channel", Text, "Its name."),
-    need("clients", Count, "Its subscribers."),
-    need("nodes", Map(&Count), "Its subscribers by node."),
-    need("subscribers", List(&Object(SUBSCRIBER), MANY), "Some of them."),
-    may("offset", Count, "The offset of the last publication."),
-    may("publications", Json, "The last publications as `history` gives them, the latest first."),
+const CHANNEL_DETAILS: &[FieldSpec] = &[
+    required("channel", Text, "Its name."),
+    required("clients", Unsigned, "Its subscribers."),
+    required("nodes", Map(&Unsigned), "Its subscribers by node."),
+    required("subscribers", List(&Object(SUBSCRIBER), UNBOUNDED), "Some of them."),
+    optional("offset", Unsigned, "The offset of the last publication."),
+    optional(
+        "publications",
+        Json,
+        "The last publications as `history` gives them, the latest first.",
+    ),
 ];
 const SUBSCRIBER: &[FieldSpec] = &[
-    need("user", Text, "Its user."),
-    need("client", Text, "The id of the connection."),
-    need("node", Text, "Its node."),
+    required("user", Text, "Its user."),
+    required("client", Text, "The id of the connection."),
+    required("node", Text, "Its node."),
 ];
 
 /// Result of `find`.
@@ -85,9 +107,9 @@ pub(super) struct FindResult {
     /// The nodes that hold copies for the owner.
     followers: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    user: Option<FoundUser>,
+    user: Option<UserDetails>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    channel: Option<UsedChannel>,
+    channel: Option<ChannelDetails>,
     /// Whether a channel may have this name, and nobody is known to use it.
     unused: bool,
     /// Users and channels whose names contain this one.
@@ -101,7 +123,7 @@ pub(super) struct FindResult {
 
 /// A user who has connections or had some lately, or whom the cluster keeps something for.
 #[derive(Serialize)]
-struct FoundUser {
+struct UserDetails {
     user: String,
     online: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,12 +132,12 @@ struct FoundUser {
     connections: Vec<Box<RawValue>>,
     /// The messages that were sent to the user; none if inboxes keep nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
-    inbox: Option<HistoryEnd>,
+    inbox: Option<HistoryTail>,
 }
 
 /// A channel that has subscribers or publications.
 #[derive(Serialize)]
-struct UsedChannel {
+struct ChannelDetails {
     channel: String,
     clients: u64,
     /// Its subscribers by node.
@@ -124,7 +146,7 @@ struct UsedChannel {
     subscribers: Vec<SubscribedClient>,
     /// The end of the history, if the channel has one.
     #[serde(flatten)]
-    kept: Option<HistoryEnd>,
+    kept: Option<HistoryTail>,
 }
 
 /// The answer of `user_status`.
@@ -137,7 +159,7 @@ struct OnlineStatus {
 impl Api {
     async fn find(&self, mut fields: Params<'_>) -> Result<FindResult, ApiError> {
         let name: String = fields.required("name")?;
-        fields.no_others()?;
+        fields.reject_unknown()?;
         if name.is_empty() || name.len() > CHANNEL_BYTES_MAX {
             return Err(ApiError::BadRequest(format!(
                 "`name` has {} bytes; 1 to {CHANNEL_BYTES_MAX} are allowed",
@@ -149,9 +171,9 @@ impl Api {
         let found = self.find_as(&name, user).await?;
         if user.len() < name.len() && found.user.is_none() {
             // The id of a user may begin like that, too.
-            let whole = self.find_as(&name, &name).await?;
-            if whole.user.is_some() {
-                return Ok(whole);
+            let by_full_name = self.find_as(&name, &name).await?;
+            if by_full_name.user.is_some() {
+                return Ok(by_full_name);
             }
         }
         Ok(found)
@@ -159,55 +181,57 @@ impl Api {
 
     /// Finds a user, and the channel of this name unless it belongs to a user.
     async fn find_as(&self, name: &str, user: &str) -> Result<FindResult, ApiError> {
-        let wanted = Some(name).filter(|name| !name.starts_with(['#', '@']));
-        let about =
-            ClusterQuestion::About { user: user.to_owned(), channel: wanted.map(str::to_owned) };
-        let (located, nodes, found_user, found_channel, known) = tokio::join!(
-            self.facts.locate(user),
-            self.facts.cluster(),
+        let channel_name = Some(name).filter(|name| !name.starts_with(['#', '@']));
+        let query =
+            ClusterQuery::About { user: user.to_owned(), channel: channel_name.map(str::to_owned) };
+        let (placement, nodes, found_user, found_channel, responses) = tokio::join!(
+            self.context.locate(user),
+            self.context.cluster(),
             self.owners.find_user(user),
-            self.find_channel(wanted),
-            self.facts.ask(about, AskedNodes::All),
+            self.find_channel(channel_name),
+            self.context.query(query, QueryTarget::All),
         );
-        let (known, _) = known.read::<NodeKnowledge>();
-        let (incidents, subscribers) = sorted(known);
-        let mut hints = hints::of_owner(&located, &nodes);
-        hints.extend(incidents.iter().map(hints::of_incident));
-        let (found_user, untold) = match found_user {
-            Ok((user, untold)) => (Some(user), untold),
+        let (responses, _) = responses.parse::<FindResponse>();
+        let (incidents, subscribers) = merge_responses(responses);
+        let mut hints = hints::for_owner(&placement, &nodes);
+        hints.extend(incidents.iter().map(hints::for_incident));
+        let (found_user, describe_error) = match found_user {
+            Ok((user, describe_error)) => (Some(user), describe_error),
             Err(error) => (None, Some(error)),
         };
-        if let Some(error) = &untold {
+        if let Some(error) = &describe_error {
             hints.push(format!("The connections of the user can't be told: {error}."));
         }
         let (mut found_channel, missing) = found_channel.unwrap_or_else(|error| {
             hints.push(format!("{name:?} can't be used as a channel: {error}."));
             (None, Vec::new())
         });
-        hints.extend(hints::of_missing(&missing));
-        let is_known = |it: &FoundUser| it.is_known() || !incidents.is_empty();
+        hints.extend(hints::for_missing_nodes(&missing));
+        let is_known = |it: &UserDetails| it.is_known() || !incidents.is_empty();
         let found_user = found_user.filter(is_known);
-        if let Some(user) = found_user.as_ref().filter(|_| untold.is_none()) {
-            let kept = self.owners.channels.inbox.options().is_stream();
-            hints.extend(hints::of_user(&user.user, &user.connections, kept));
+        if let Some(user) = found_user.as_ref().filter(|_| describe_error.is_none()) {
+            let has_history = self.owners.channels.inbox.options().is_stream();
+            hints.extend(hints::for_user(&user.user, &user.connections, has_history));
         }
         let unused = found_channel.take_if(|channel| !channel.is_used()).is_some();
         match &mut found_channel {
             Some(channel) => {
-                hints.extend(self.hints_of_channel(name, channel.clients));
+                hints.extend(self.channel_hints(name, channel.clients));
                 channel.subscribers = subscribers;
             }
             // A name without a namespace may be meant as a user's.
-            None if name.contains(':') => hints.extend(self.hints_of_channel(name, 0)),
+            None if name.contains(':') => hints.extend(self.channel_hints(name, 0)),
             None => {}
         }
         let similar = match (&found_user, &found_channel) {
-            (None, None) => self.owners.similar(user).await?,
+            (None, None) => self.owners.similar_names(user).await?,
             _ => Vec::new(),
         };
-        let copies = nodes.first().and_then(|node| node.copies).unwrap_or(1).max(1) as usize;
-        let Located { owner, successors, .. } = located;
-        let followers = successors.into_iter().take(copies - 1).map(|node| node.name.to_string());
+        let replication_factor =
+            nodes.first().and_then(|node| node.copies).unwrap_or(1).max(1) as usize;
+        let KeyPlacement { owner, successors, .. } = placement;
+        let followers =
+            successors.into_iter().take(replication_factor - 1).map(|node| node.name.to_string());
         Ok(FindResult {
             owner: owner.map(|node| node.name.to_string()),
             followers: followers.collect(),
@@ -224,75 +248,82 @@ impl Api {
     async fn find_channel(
         &self,
         name: Option<&str>,
-    ) -> Result<(Option<UsedChannel>, Vec<String>), ApiError> {
+    ) -> Result<(Option<ChannelDetails>, Vec<String>), ApiError> {
         let Some(name) = name else { return Ok((None, Vec::new())) };
         let (channel, options) = self.owners.channel(name)?;
-        let order = Order::Channels { pattern: escaped(name).into() };
-        let (found, names, kept) = tokio::join!(
-            self.owners.ask_nodes(order),
-            self.facts.cluster(),
-            self.owners.last_kept(channel.clone(), options)
+        let command = ControlCommand::Channels { pattern: escape(name).into() };
+        let (found, reports, history) = tokio::join!(
+            self.owners.control_all_nodes(command),
+            self.context.cluster(),
+            self.owners.history_tail(channel.clone(), options)
         );
         let (found, missing) = found?;
         let mut nodes = BTreeMap::new();
         for (node, found) in found {
-            let Found::Channels(Some(channels)) = found else { continue };
-            let same = channels.iter().filter(|found| found.channel == channel);
-            let clients: u64 = same.map(|found| u64::from(found.clients)).sum();
-            let known = names.iter().find(|report| report.incarnation == node);
-            let node = known.map_or_else(|| node.to_string(), |report| report.name.to_string());
+            let ControlResult::Channels(Some(channels)) = found else { continue };
+            let matching = channels.iter().filter(|found| found.channel == channel);
+            let clients: u64 = matching.map(|found| u64::from(found.clients)).sum();
+            let node_report = reports.iter().find(|report| report.incarnation == node);
+            let node =
+                node_report.map_or_else(|| node.to_string(), |report| report.name.to_string());
             if clients > 0 {
                 nodes.insert(node, clients);
             }
         }
-        let (clients, kept, subscribers) = (nodes.values().sum(), kept?, Vec::new());
-        let channel = UsedChannel { channel: name.to_owned(), clients, nodes, subscribers, kept };
+        let (clients, history, subscribers) = (nodes.values().sum(), history?, Vec::new());
+        let channel =
+            ChannelDetails { channel: name.to_owned(), clients, nodes, subscribers, kept: history };
         Ok((Some(channel), missing))
     }
 
-    fn hints_of_channel(&self, name: &str, clients: u64) -> Vec<String> {
+    fn channel_hints(&self, name: &str, clients: u64) -> Vec<String> {
         let options = self.owners.channel(name).ok().map(|(_, options)| options);
-        options.map(|options| hints::of_channel(clients, options)).unwrap_or_default()
+        options.map(|options| hints::for_channel(clients, options)).unwrap_or_default()
     }
 }
 
-impl Owners {
+impl OwnerClient {
     /// The user, and why the connections can't be told, if so.
-    async fn find_user(&self, user: &str) -> Result<(FoundUser, Option<ApiError>), ApiError> {
+    async fn find_user(&self, user: &str) -> Result<(UserDetails, Option<ApiError>), ApiError> {
         let (inbox, options) = self.inbox(user)?;
         let status = self.status_of(user);
-        let described = self.order(user, Selection::default(), Act::Describe);
-        let kept = self.last_kept(inbox, options);
-        let (status, described, inbox) = tokio::join!(status, described, kept);
+        let descriptions = self.control_connections(
+            user,
+            ConnectionSelector::default(),
+            ConnectionAction::Describe,
+        );
+        let history = self.history_tail(inbox, options);
+        let (status, descriptions, inbox) = tokio::join!(status, descriptions, history);
         let status: Option<OnlineStatus> = serde_json::from_str(status?.get()).ok();
-        let (described, untold) = match described {
-            Ok(described) => (described, None),
+        let (descriptions, describe_error) = match descriptions {
+            Ok(descriptions) => (descriptions, None),
             Err(error) => (Vec::new(), Some(error)),
         };
-        let described = described.iter().filter_map(|json| serde_json::from_slice(json).ok());
-        let connections: Vec<Box<RawValue>> = described.collect();
+        let descriptions = descriptions.iter().filter_map(|json| serde_json::from_slice(json).ok());
+        let connections: Vec<Box<RawValue>> = descriptions.collect();
         let (online, last_seen_ms_ago) =
             status.map_or((false, None), |status| (status.online, status.last_seen_ms_ago));
         // The rest helps without it, too.
         let (user, inbox) = (user.to_owned(), inbox.unwrap_or_default());
-        Ok((FoundUser { user, online, last_seen_ms_ago, connections, inbox }, untold))
+        Ok((UserDetails { user, online, last_seen_ms_ago, connections, inbox }, describe_error))
     }
 
     /// Users and channels whose names contain a text; see [`SearchText`].
-    async fn similar(&self, text: &str) -> Result<Vec<String>, ApiError> {
-        let Some(wanted) = SearchText::new(text) else { return Ok(Vec::new()) };
-        let order = Order::Channels { pattern: wanted.pattern.clone().into() };
-        let (found, _) = self.ask_nodes(order).await?;
+    async fn similar_names(&self, text: &str) -> Result<Vec<String>, ApiError> {
+        let Some(search) = SearchText::new(text) else { return Ok(Vec::new()) };
+        let command = ControlCommand::Channels { pattern: search.pattern.clone().into() };
+        let (found, _) = self.control_all_nodes(command).await?;
         let found = found.into_iter().filter_map(|(_, found)| match found {
-            Found::Channels(channels) => channels,
+            ControlResult::Channels(channels) => channels,
             _ => None,
         });
-        let plain = |channel: &Channel| match channel.inbox_owner() {
+        let display_name = |channel: &Channel| match channel.inbox_user_id() {
             Some(user) => user,
             None => channel.to_string(),
         };
-        let mut names: Vec<String> = found.flatten().map(|found| plain(&found.channel)).collect();
-        names.retain(|name| wanted.is_in(name));
+        let mut names: Vec<String> =
+            found.flatten().map(|found| display_name(&found.channel)).collect();
+        names.retain(|name| search.matches(name));
         names.sort_unstable();
         names.dedup();
         names.truncate(SIMILAR_MAX);
@@ -300,28 +331,31 @@ impl Owners {
     }
 }
 
-impl FoundUser {
+impl UserDetails {
     fn is_known(&self) -> bool {
-        let has_mail = self.inbox.as_ref().is_some_and(|inbox| inbox.offset > 0);
-        self.online || self.last_seen_ms_ago.is_some() || !self.connections.is_empty() || has_mail
+        let has_messages = self.inbox.as_ref().is_some_and(|inbox| inbox.offset > 0);
+        self.online
+            || self.last_seen_ms_ago.is_some()
+            || !self.connections.is_empty()
+            || has_messages
     }
 }
 
-impl UsedChannel {
+impl ChannelDetails {
     fn is_used(&self) -> bool {
-        self.clients > 0 || self.kept.as_ref().is_some_and(|kept| kept.offset > 0)
+        self.clients > 0 || self.kept.as_ref().is_some_and(|history| history.offset > 0)
     }
 }
 
 /// Puts together what the nodes know: incidents with the node where they happened, the latest first, and subscribers by
 /// their users.
-fn sorted(
-    known: Vec<(NodeName, NodeKnowledge)>,
+fn merge_responses(
+    responses: Vec<(NodeName, FindResponse)>,
 ) -> (Vec<(NodeName, UserIncident)>, Vec<SubscribedClient>) {
     let (mut incidents, mut subscribers) = (Vec::new(), Vec::new());
-    for (node, known) in known {
-        incidents.extend(known.incidents.into_iter().map(|incident| (node.clone(), incident)));
-        subscribers.extend(known.subscribers);
+    for (node, responses) in responses {
+        incidents.extend(responses.incidents.into_iter().map(|incident| (node.clone(), incident)));
+        subscribers.extend(responses.subscribers);
     }
     incidents.sort_by_key(|(_, incident)| incident.ms_ago);
     incidents.truncate(hints::INCIDENTS_MAX);
@@ -331,7 +365,7 @@ fn sorted(
 }
 
 /// Nodes that serve nobody, for the hints.
-fn is_out(node: &NodeReport) -> bool {
+fn is_unavailable(node: &NodeReport) -> bool {
     use super::report::{NodeState, ServingState};
     node.state == NodeState::Silent || node.serving == ServingState::No
 }

@@ -30,7 +30,7 @@ pub(super) async fn healthz() -> &'static str {
 
 /// `/readyz`: whether clients should be sent to this node. If not, the status is 503, with the reasons.
 pub(super) async fn readyz(State(api): State<Arc<Api>>) -> (StatusCode, Json<Readiness>) {
-    match api.facts.ready().await {
+    match api.context.ready().await {
         Ok(()) => (StatusCode::OK, Json(Readiness { ready: true, reasons: Vec::new() })),
         Err(reasons) => {
             (StatusCode::SERVICE_UNAVAILABLE, Json(Readiness { ready: false, reasons }))
@@ -40,12 +40,12 @@ pub(super) async fn readyz(State(api): State<Arc<Api>>) -> (StatusCode, Json<Rea
 
 /// `/metrics`.
 pub(super) async fn metrics(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
-    let format = MetricsFormat::wanted(&headers);
-    let registry = api.facts.metrics();
+    let format = MetricsFormat::negotiate(&headers);
+    let registry = api.context.metrics();
     // This thread serves clients, and some systems take milliseconds to count the open files.
     let text = spawn_blocking(move || {
         let mut text = String::new();
-        encode(&mut text, &registry).map(|()| format.write(text))
+        encode(&mut text, &registry).map(|()| format.convert(text))
     });
     let failed = |error: String| (StatusCode::INTERNAL_SERVER_ERROR, error).into_response();
     match text.await {

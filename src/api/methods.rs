@@ -5,10 +5,10 @@ use futures_util::future::BoxFuture;
 use serde_json::value::RawValue;
 
 use super::error::ApiError;
-use super::fields::Params;
+use super::params::Params;
 use super::{
-    Api, activity, channels, cluster, connections, departure, find, missing_values, overview,
-    ports, rpc, subscriptions, tokens, users, values,
+    Api, channels, closed_ports, cluster, connections, drain, find, missing_values, monitoring,
+    overview, rpc, subscriptions, tokens, users, values,
 };
 pub(super) use crate::config::ApiRight::{self, Manage, Publish, Read};
 use crate::protocol::channel::CHANNEL_BYTES_MAX;
@@ -22,12 +22,12 @@ const METHODS: [&[ApiMethod]; 14] = [
     connections::METHODS,
     tokens::METHODS,
     cluster::METHODS,
-    activity::METHODS,
+    monitoring::METHODS,
     overview::METHODS,
-    ports::METHODS,
+    closed_ports::METHODS,
     find::METHODS,
     rpc::METHODS,
-    departure::METHODS,
+    drain::METHODS,
     missing_values::METHODS,
 ];
 
@@ -37,21 +37,21 @@ pub(super) struct ApiMethod {
     /// The right that a caller's key must give.
     pub(super) right: ApiRight,
     /// Its purpose, in a sentence.
-    pub(super) does: &'static str,
+    pub(super) summary: &'static str,
     /// Its parameters, in groups that methods share.
-    pub(super) takes: &'static [&'static [FieldSpec]],
+    pub(super) params: &'static [&'static [FieldSpec]],
     /// The fields of its result.
-    pub(super) gives: &'static [FieldSpec],
+    pub(super) result: &'static [FieldSpec],
     /// Its work: a function of [`Api`] or of a part of it. It reads the parameters and returns the result; see [`run`].
-    pub(super) run: Run,
+    pub(super) run: Handler,
 }
 
-type Run = for<'a> fn(&'a Api, Params<'a>) -> BoxFuture<'a, Result<Box<RawValue>, ApiError>>;
+type Handler = for<'a> fn(&'a Api, Params<'a>) -> BoxFuture<'a, Result<Box<RawValue>, ApiError>>;
 
-/// Makes a [`Run`] of a function of [`Api`], or of a part of it.
+/// Makes a [`Handler`] of a function of [`Api`], or of a part of it.
 macro_rules! run {
     ($($work:ident).+) => {
-        |api, fields| Box::pin(async { Ok($crate::api::call::raw(&api.$($work).+(fields).await?)) })
+        |api, fields| Box::pin(async { Ok($crate::api::call::to_raw(&api.$($work).+(fields).await?)) })
     };
 }
 pub(super) use run;
@@ -71,22 +71,22 @@ pub(super) struct FieldSpec {
     pub(super) name: &'static str,
     pub(super) kind: FieldKind,
     /// Whether it is always there.
-    pub(super) needed: bool,
+    pub(super) required: bool,
     /// Its meaning.
-    pub(super) says: &'static str,
+    pub(super) description: &'static str,
 }
 
 /// The values that a field has.
 #[derive(Clone, Copy)]
 pub(super) enum FieldKind {
     /// A text of at most so many bytes.
-    Short(usize),
+    BoundedText(usize),
     Text,
     Base64,
     /// A whole number, not below zero.
-    Count,
-    Whole,
-    Flag,
+    Unsigned,
+    Integer,
+    Bool,
     /// Any JSON.
     Json,
     /// At most so many values.
@@ -101,15 +101,23 @@ pub(super) enum FieldKind {
 }
 
 pub(super) use FieldKind::{
-    Base64, Count, Flag, Json, List, Map, Object, OrError, Short, Text, Whole,
+    Base64, Bool, BoundedText, Integer, Json, List, Map, Object, OrError, Text, Unsigned,
 };
 
-pub(super) const fn need(name: &'static str, kind: FieldKind, says: &'static str) -> FieldSpec {
-    FieldSpec { name, kind, needed: true, says }
+pub(super) const fn required(
+    name: &'static str,
+    kind: FieldKind,
+    description: &'static str,
+) -> FieldSpec {
+    FieldSpec { name, kind, required: true, description }
 }
 
-pub(super) const fn may(name: &'static str, kind: FieldKind, says: &'static str) -> FieldSpec {
-    FieldSpec { name, kind, needed: false, says }
+pub(super) const fn optional(
+    name: &'static str,
+    kind: FieldKind,
+    description: &'static str,
+) -> FieldSpec {
+    FieldSpec { name, kind, required: false, description }
 }
 
 /// Defines an object in results: its type, and the list of its fields.
@@ -130,13 +138,14 @@ macro_rules! object {
 pub(super) use object;
 
 /// No limit of its own: a body or an answer ends somewhere.
-pub(super) const MANY: usize = usize::MAX;
+pub(super) const UNBOUNDED: usize = usize::MAX;
 /// Longest id of a user in bytes: their inbox has one more.
-pub(super) const USER: FieldKind = Short(CHANNEL_BYTES_MAX - 1);
-pub(super) const CHANNEL: FieldKind = Short(CHANNEL_BYTES_MAX);
+pub(super) const USER: FieldKind = BoundedText(CHANNEL_BYTES_MAX - 1);
+pub(super) const CHANNEL: FieldKind = BoundedText(CHANNEL_BYTES_MAX);
 
-pub(super) const OF_CHANNEL: &[FieldSpec] = &[need("channel", CHANNEL, "The name of the channel.")];
-pub(super) const OF_USER: &[FieldSpec] = &[need("user", USER, "The id of the user.")];
+pub(super) const CHANNEL_PARAM: &[FieldSpec] =
+    &[required("channel", CHANNEL, "The name of the channel.")];
+pub(super) const USER_PARAM: &[FieldSpec] = &[required("user", USER, "The id of the user.")];
 /// Anonymous clients have an empty id.
-pub(super) const OF_CLIENTS: &[FieldSpec] =
-    &[need("user", USER, "The id of the user; empty = anonymous clients.")];
+pub(super) const USER_OR_ANONYMOUS_PARAM: &[FieldSpec] =
+    &[required("user", USER, "The id of the user; empty = anonymous clients.")];

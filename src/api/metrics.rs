@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-use crate::latency::Latency;
+use crate::latency::LatencyHistogram;
 
 /// Label values of a call. Methods come from the list of known ones, so that callers can't make up
 /// time series.
@@ -22,7 +22,7 @@ struct Labels {
 pub struct ApiMetrics {
     calls: Family<Labels, Counter>,
     /// How long publications took until they were acknowledged.
-    pub(super) published: Latency,
+    pub(super) publish_latency: LatencyHistogram,
 }
 
 impl ApiMetrics {
@@ -34,12 +34,12 @@ impl ApiMetrics {
         registry.register("orbweb_api_calls", help, metrics.calls.clone());
         let help = "Seconds from a publication by the server API to its acknowledgement by all copies. Usually below \
                     0.005; seconds while a dead node's channels get a new owner";
-        registry.register("orbweb_api_publish_seconds", help, metrics.published.clone());
+        registry.register("orbweb_api_publish_seconds", help, metrics.publish_latency.clone());
         metrics
     }
 
     /// Counts a call. `key` is empty if the key has no name.
-    pub(super) fn count(&self, method: &'static str, code: u32, key: &str) {
+    pub(super) fn record_call(&self, method: &'static str, code: u32, key: &str) {
         let key = (!key.is_empty()).then(|| ("key", key.to_owned())).into_iter().collect();
         self.calls.get_or_create(&Labels { method, code, key }).inc();
     }

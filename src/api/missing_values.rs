@@ -4,42 +4,44 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::cluster_query::{ClusterQuery, QueryTarget};
+use super::context::NodeContext;
 use super::error::ApiError;
-use super::facts::NodeFacts;
-use super::fields::Params;
 use super::methods::*;
-use super::question::{AskedNodes, ClusterQuestion};
+use super::params::Params;
 use crate::ownership::MissingValues;
 
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "give_up_values",
     right: Manage,
-    does: "Lets all slots that wait for missing replicas go on without their latest values.",
-    takes: &[],
-    gives: GIVEN_UP,
-    run: run!(facts.give_up_values),
+    summary: "Lets all slots that wait for missing replicas go on without their latest values.",
+    params: &[],
+    result: GIVE_UP_RESULT,
+    run: run!(context.give_up_values),
 }];
 
 object! {
     /// Slots whose latest values are with missing nodes.
     #[derive(Default)]
     pub MissingSlots, MISSING_SLOTS:
-    waiting: u32 = need(Count, "Slots whose values are refused until a replica is back.");
-    abandoned: u32 = need(Count, "Slots that have gone on without their latest values.");
-    nodes: Vec<String> = need(List(&Text, MANY), "The nodes that they wait for: names, or addresses of seeds.");
+    waiting: u32 = required(Unsigned, "Slots whose values are refused until a replica is back.");
+    abandoned: u32 = required(Unsigned, "Slots that have gone on without their latest values.");
+    nodes: Vec<String> = required(List(&Text, UNBOUNDED), "The nodes that they wait for: names, or addresses of seeds.");
 }
 
 object! {
     /// Result of `give_up_values`.
-    pub GivenUpValues, GIVEN_UP:
-    slots: MissingSlots = need(Object(MISSING_SLOTS), "What the nodes reported before the call.");
+    pub GiveUpValuesResult, GIVE_UP_RESULT:
+    slots: MissingSlots = required(Object(MISSING_SLOTS), "What the nodes reported before the call.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<String> = may(List(&Text, MANY), "Nodes that didn't answer: their slots may still wait.");
+    missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't answer: their slots may still wait.");
 }
 
 impl MissingSlots {
     /// The report of one node; `None` if it misses nothing.
-    pub fn of(MissingValues { waiting, abandoned, nodes }: MissingValues) -> Option<Self> {
+    pub fn from_missing(
+        MissingValues { waiting, abandoned, nodes }: MissingValues,
+    ) -> Option<Self> {
         (waiting > 0 || abandoned > 0).then_some(Self { waiting, abandoned, nodes })
     }
 
@@ -55,7 +57,7 @@ impl MissingSlots {
     }
 
     /// The missing replicas, for a sentence. A slot may also wait for nodes that know who its replicas are.
-    pub fn names(&self) -> String {
+    pub fn node_names(&self) -> String {
         match self.nodes.is_empty() {
             true => "other nodes".to_owned(),
             false => self.nodes.join(", "),
@@ -63,11 +65,14 @@ impl MissingSlots {
     }
 }
 
-impl dyn NodeFacts {
-    async fn give_up_values(&self, fields: Params<'_>) -> Result<GivenUpValues, ApiError> {
-        fields.no_others()?;
-        let answers = self.ask(ClusterQuestion::GiveUpValues, AskedNodes::All).await;
-        let (told, missing) = answers.read::<MissingSlots>();
-        Ok(GivenUpValues { slots: MissingSlots::sum(told.iter().map(|(_, it)| it)), missing })
+impl dyn NodeContext {
+    async fn give_up_values(&self, fields: Params<'_>) -> Result<GiveUpValuesResult, ApiError> {
+        fields.reject_unknown()?;
+        let responses = self.query(ClusterQuery::GiveUpValues, QueryTarget::All).await;
+        let (reports, missing) = responses.parse::<MissingSlots>();
+        Ok(GiveUpValuesResult {
+            slots: MissingSlots::sum(reports.iter().map(|(_, it)| it)),
+            missing,
+        })
     }
 }

@@ -16,45 +16,45 @@ use futures_util::stream::iter;
 use crate::config::{ApiKey, Config};
 use crate::delivery::event::ShardId;
 use crate::hooks::Hooks;
-use crate::intake;
-use crate::mailbox::{CoreSender, ShardReceiver};
-use crate::memory::Memory;
+use crate::mailbox::{EngineSender, ShardReceiver};
+use crate::memory::MemoryBudget;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::time::WallClock;
+use crate::request_body;
 use crate::store::Store;
 use crate::traces::Tracer;
 
-mod activity;
 pub mod admin;
-pub mod asker;
+mod auth;
 mod call;
 mod channels;
-pub mod checkup;
+mod closed_ports;
 mod cluster;
+pub mod cluster_query;
 mod commands;
 mod connections;
 mod content;
+pub mod context;
 mod demo;
-pub mod departure;
+pub mod diagnostics;
+pub mod drain;
 pub mod error;
 mod exposition;
-pub mod facts;
-mod fields;
 mod find;
 mod health;
-mod inside;
-mod key;
+mod internal;
 mod methods;
 pub mod metrics;
 mod missing_values;
+mod monitoring;
 mod openapi;
+mod outbox;
 mod overview;
 mod owners;
-mod ports;
-pub mod question;
+mod params;
 pub mod report;
+pub mod requester;
 mod results;
-mod rows;
 mod rpc;
 mod subscriptions;
 mod tail;
@@ -66,34 +66,34 @@ mod users;
 mod values;
 mod welcome;
 
-pub use activity::{ClusterEvents, Top};
-use admin::{AdminSessions, Attempts};
-pub use asker::Asker;
+use admin::{AdminSessions, LoginLimiter};
+use auth::RefusedCallers;
 pub use call::BATCH_COMMANDS_MAX;
 pub use channels::{BROADCAST_CHANNELS_MAX, HISTORY_MAX};
-pub use checkup::{Checkup, LinkCheckup};
+pub use closed_ports::{BlockedPath, ClosedPorts};
 pub use cluster::ClusterStatus;
-pub use departure::{Departure, DepartureStage, Remains};
+pub use context::NodeContext;
+pub use diagnostics::{Diagnostics, LinkDiagnostics};
+pub use drain::{DrainOutcome, DrainStage, DrainState};
 pub use error::ApiError;
-pub use facts::NodeFacts;
 pub use health::Readiness;
-use key::RefusedCallers;
 pub use metrics::ApiMetrics;
-pub use missing_values::{GivenUpValues, MissingSlots};
-use owners::Owners;
-pub use ports::{ClosedPorts, ClosedWay};
-pub use report::{Located, NodeRef, NodeReport, NodeState, ServingState};
+pub use missing_values::{GiveUpValuesResult, MissingSlots};
+pub use monitoring::{ClusterEvents, Top};
+use owners::OwnerClient;
+pub use report::{KeyPlacement, NodeRef, NodeReport, NodeState, ServingState};
+pub use requester::Requester;
 pub use users::USERS_MAX;
 use values::ApiValues;
-pub use values::VALUES_TOLD_BYTES_MAX;
+pub use values::VALUES_READ_BYTES_MAX;
 
 /// Longest body of a call in bytes: enough for the largest batch or broadcast.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
 
 /// The ways by which the API asks the cores.
-pub struct ApiCores {
+pub struct EngineAccess {
     /// For channels and users.
-    pub cores: CoreSender,
+    pub engine: EngineSender,
     /// The shard in whose name it asks them.
     pub shard: ShardId,
     /// For values.
@@ -103,79 +103,82 @@ pub struct ApiCores {
 /// The HTTP side of a node, without the connections of clients.
 pub struct Api {
     keys: Vec<ApiKey>,
-    owners: Owners,
+    owners: OwnerClient,
     values: ApiValues,
     /// Bytes that a publication may have.
     message_bytes_max: usize,
     /// The backends that answer methods.
     hooks: Hooks,
-    facts: Arc<dyn NodeFacts>,
-    departure: Departure,
+    context: Arc<dyn NodeContext>,
+    drain_state: DrainState,
     metrics: ApiMetrics,
-    memory: Memory,
-    strangers: RefusedCallers,
+    memory: MemoryBudget,
+    refused_callers: RefusedCallers,
     tracer: Tracer,
-    wall: WallClock,
-    welcome: String,
+    wall_clock: WallClock,
+    welcome_text: String,
     sessions: AdminSessions,
-    attempts: Arc<Attempts>,
+    login_limiter: Arc<LoginLimiter>,
     /// Whether browsers reach the admin page by TLS.
-    secured: bool,
+    uses_tls: bool,
 }
 
 impl Api {
     /// The API of a node that starts.
     pub fn new(
         config: &Config,
-        ApiCores { cores, shard, store }: ApiCores,
+        EngineAccess { engine, shard, store }: EngineAccess,
         hooks: Hooks,
-        facts: Arc<dyn NodeFacts>,
+        context: Arc<dyn NodeContext>,
         metrics: ApiMetrics,
-        memory: Memory,
-        wall: WallClock,
+        memory: MemoryBudget,
+        wall_clock: WallClock,
     ) -> Arc<Self> {
         Arc::new(Self {
             keys: config.api.keys.all(),
-            owners: Owners {
+            owners: OwnerClient {
                 channels: config.channels.clone(),
-                asker: Arc::new(Asker::new(cores, shard)),
+                requester: Arc::new(Requester::new(engine, shard)),
             },
             values: ApiValues(store),
             message_bytes_max: config.bounds.message_bytes(),
             hooks,
-            departure: facts.departure(),
-            tracer: facts.tracer(),
-            facts,
+            drain_state: context.drain_state(),
+            tracer: context.tracer(),
+            context,
             metrics,
             memory,
-            strangers: RefusedCallers::default(),
-            wall,
-            welcome: welcome::text(config),
+            refused_callers: RefusedCallers::default(),
+            wall_clock,
+            welcome_text: welcome::text(config),
             sessions: AdminSessions::new(config.secret.as_ref()),
-            attempts: Arc::default(),
-            secured: config.client.tls.cert.is_some() && config.admin_listen.is_none(),
+            login_limiter: Arc::default(),
+            uses_tls: config.client.tls.cert.is_some() && config.admin_listen.is_none(),
         })
     }
 
     /// This API with the keys, channels and hooks of another configuration. Both answer calls that they have taken.
-    pub fn renewed(&self, config: &Config, hooks: Hooks) -> Arc<Self> {
+    pub fn reconfigured(&self, config: &Config, hooks: Hooks) -> Arc<Self> {
         Arc::new(Self {
             keys: config.api.keys.all(),
-            owners: Owners { channels: config.channels.clone(), asker: self.owners.asker.clone() },
+            owners: OwnerClient {
+                channels: config.channels.clone(),
+                requester: self.owners.requester.clone(),
+            },
             values: self.values.clone(),
             message_bytes_max: config.bounds.message_bytes(),
             hooks,
-            facts: self.facts.clone(),
-            departure: self.departure.clone(),
+            context: self.context.clone(),
+            drain_state: self.drain_state.clone(),
             metrics: self.metrics.clone(),
             memory: self.memory.clone(),
-            strangers: RefusedCallers::default(),
+            refused_callers: RefusedCallers::default(),
             tracer: self.tracer.clone(),
-            wall: self.wall,
-            welcome: self.welcome.clone(),
+            wall_clock: self.wall_clock,
+            welcome_text: self.welcome_text.clone(),
             sessions: self.sessions.clone(),
-            attempts: self.attempts.clone(),
-            secured: self.secured,
+            login_limiter: self.login_limiter.clone(),
+            uses_tls: self.uses_tls,
         })
     }
 
@@ -190,7 +193,7 @@ impl Api {
         &self,
         mailbox: ShardReceiver,
     ) -> impl Future<Output = ()> + Send + 'static {
-        self.owners.asker.clone().read_replies(mailbox)
+        self.owners.requester.clone().read_replies(mailbox)
     }
 }
 
@@ -200,14 +203,14 @@ pub fn admin_router(api: Arc<Api>) -> Router {
         .route("/api", post(commands::post))
         .route("/api/", post(commands::post))
         .route("/api/openapi.json", get(openapi::get))
-        .route("/api/status", with_lookup("status"))
-        .route("/api/owner", with_lookup("owner"))
+        .route("/api/status", get_or_post("status"))
+        .route("/api/owner", get_or_post("owner"))
         .route("/api/tail", get(tail::get))
-        .route("/api/{method}", post(method))
+        .route("/api/{method}", post(call_method))
         .route("/healthz", get(health::healthz))
         .route("/readyz", get(health::readyz))
         .route("/metrics", get(health::metrics))
-        .layer(from_fn_with_state(api.clone(), departure::accompany))
+        .layer(from_fn_with_state(api.clone(), drain::track_calls))
         .with_state(api)
 }
 
@@ -217,29 +220,29 @@ pub fn client_router(api: Arc<Api>) -> Router {
         .route("/", get(welcome::page))
         .route("/demo", get(demo::page))
         .route("/demo/nodes", get(demo::nodes))
-        .layer(from_fn_with_state(api.clone(), departure::accompany))
+        .layer(from_fn_with_state(api.clone(), drain::track_calls))
         .with_state(api)
 }
 
 /// `POST /api/METHOD`.
-async fn method(
+async fn call_method(
     State(api): State<Arc<Api>>,
     Path(method): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let by_status = error::is_told_by_status(request.headers());
-    let asked = trace::asked(request.headers());
-    let (key, body) = api.admit(request).await?;
+    let use_http_status = error::wants_http_status(request.headers());
+    let parent_trace = trace::from_headers(request.headers());
+    let (key, body) = api.authenticate(request).await?;
     let reply = match method.as_str() {
-        "history" | "presence" => api.long_reply(key, &method, &body).await,
+        "history" | "presence" => api.zero_copy_reply(key, &method, &body).await,
         _ => {
-            let reply = trace::within(asked, api.reply(key, &method, &body));
+            let reply = trace::scope(parent_trace, api.reply(key, &method, &body));
             reply.await.map(|reply| json(reply.get()))
         }
     };
     match reply {
         Ok(reply) => Ok(reply),
-        Err(error) if by_status => Ok(error.by_status()),
+        Err(error) if use_http_status => Ok(error.to_status_response()),
         Err(error) => Err(error),
     }
 }
@@ -247,31 +250,32 @@ async fn method(
 impl Api {
     /// The key that a request carries. Requests without one are counted and logged.
     fn find_key(&self, uri: &Uri, headers: &HeaderMap) -> Result<&ApiKey, ApiError> {
-        key::find(&self.keys, uri, headers).inspect_err(|error| self.note_stranger(error))
+        auth::find(&self.keys, uri, headers).inspect_err(|error| self.record_unauthorized(error))
     }
 
     /// Counts and logs somebody without a valid key.
-    fn note_stranger(&self, error: &ApiError) {
-        self.metrics.count("unknown", error.code().code(), "");
-        self.strangers.note(error);
+    fn record_unauthorized(&self, error: &ApiError) {
+        self.metrics.record_call("unknown", error.code().code(), "");
+        self.refused_callers.log(error);
     }
 
     /// The key and the body of a request. The key is checked before the body is read.
-    async fn admit(&self, request: Request) -> Result<(&ApiKey, Bytes), ApiError> {
+    async fn authenticate(&self, request: Request) -> Result<(&ApiKey, Bytes), ApiError> {
         let key = self.find_key(request.uri(), request.headers())?;
-        Ok((key, self.take_in(request).await?))
+        Ok((key, self.read_authenticated_body(request).await?))
     }
 
     /// The body of a request with a valid key. It mostly becomes messages for clients, so it counts with those that
     /// they haven't read, and strangers can't take its memory.
-    async fn take_in(&self, request: Request) -> Result<Bytes, ApiError> {
-        Ok(intake::read(request.into_body(), BODY_BYTES_MAX, self.memory.unsent()).await?)
+    async fn read_authenticated_body(&self, request: Request) -> Result<Bytes, ApiError> {
+        Ok(request_body::read(request.into_body(), BODY_BYTES_MAX, self.memory.unsent_tracker())
+            .await?)
     }
 }
 
 /// The route of a method that people can also ask by `GET`.
-fn with_lookup(name: &'static str) -> MethodRouter<Arc<Api>> {
-    let call = |api: State<_>, request: Request| method(api, Path(name.to_owned()), request);
+fn get_or_post(name: &'static str) -> MethodRouter<Arc<Api>> {
+    let call = |api: State<_>, request: Request| call_method(api, Path(name.to_owned()), request);
     get(|api: State<_>, query: Query<_>, uri: Uri, headers: HeaderMap| {
         lookup(name, api, query, uri, headers)
     })
@@ -307,7 +311,7 @@ fn json(text: &str) -> Response {
 }
 
 /// Answers with JSON that consists of these parts. None of them is copied.
-fn json_in_parts(parts: [Bytes; 3]) -> Response {
+fn chunked_json(parts: [Bytes; 3]) -> Response {
     let len = parts.iter().map(Bytes::len).sum::<usize>();
     let body = Body::from_stream(iter(parts.map(Ok::<_, Infallible>)));
     let headers = [

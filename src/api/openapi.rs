@@ -70,23 +70,23 @@ fn document() -> Value {
 }
 
 fn path(method: &ApiMethod) -> (String, Value) {
-    let ApiMethod { name, right, does, takes, gives, .. } = method;
+    let ApiMethod { name, right, summary, params, result, .. } = method;
     let reply = json!({
         "type": "object",
-        "properties": {"result": object(gives.iter()), "error": reference("Error")},
+        "properties": {"result": object(result.iter()), "error": reference("Error")},
     });
     let operation = json!({
         "operationId": name,
-        "summary": does,
+        "summary": summary,
         "description": format!("The key needs the right `{}`.", right.name()),
-        "requestBody": body(object(takes.iter().copied().flatten())),
+        "requestBody": body(object(params.iter().copied().flatten())),
         "responses": responses(reply.clone()),
     });
     let mut path = json!({ "post": operation });
-    if let Some(parameters) = lookup(name) {
+    if let Some(parameters) = query_parameters(name) {
         path["get"] = json!({
             "operationId": format!("look_up_{name}"),
-            "summary": does,
+            "summary": summary,
             "parameters": parameters,
             "responses": responses(reply),
         });
@@ -95,7 +95,7 @@ fn path(method: &ApiMethod) -> (String, Value) {
 }
 
 /// The query of a method that can also be asked by `GET`.
-fn lookup(method: &str) -> Option<Value> {
+fn query_parameters(method: &str) -> Option<Value> {
     let key = json!({"name": "key", "in": "query", "required": true, "schema": {"type": "string"}});
     match method {
         "status" => Some(json!([])),
@@ -109,13 +109,13 @@ fn body(schema: Value) -> Value {
 }
 
 fn responses(reply: Value) -> Value {
-    let answer = |says: &str, schema: Value| json!({"description": says, "content": {"application/json": {"schema": schema}}});
+    let response = |description: &str, schema: Value| json!({"description": description, "content": {"application/json": {"schema": schema}}});
     let failure = || reference("Failure");
     json!({
-        "200": answer("The call was understood: look for `error` in the body.", reply),
-        "400": answer("The body isn't JSON.", failure()),
-        "401": answer("The key is missing or wrong, or none is configured.", failure()),
-        "413": answer("The body is too long.", failure()),
+        "200": response("The call was understood: look for `error` in the body.", reply),
+        "400": response("The body isn't JSON.", failure()),
+        "401": response("The key is missing or wrong, or none is configured.", failure()),
+        "413": response("The body is too long.", failure()),
     })
 }
 
@@ -144,36 +144,36 @@ fn failure() -> Value {
 }
 
 fn object<'a>(fields: impl Iterator<Item = &'a FieldSpec> + Clone) -> Value {
-    let needed: Vec<&str> =
-        fields.clone().filter(|field| field.needed).map(|field| field.name).collect();
+    let required: Vec<&str> =
+        fields.clone().filter(|field| field.required).map(|field| field.name).collect();
     let properties = fields.map(|field| {
         let mut schema = schema(field.kind);
         if let Some(schema) = schema.as_object_mut() {
-            schema.insert("description".to_owned(), field.says.into());
+            schema.insert("description".to_owned(), field.description.into());
         }
         (field.name.to_owned(), schema)
     });
     let properties: Map<String, Value> = properties.collect();
     let mut object = json!({"type": "object", "properties": properties});
-    if !needed.is_empty() {
+    if !required.is_empty() {
         // An empty list isn't allowed.
-        object["required"] = json!(needed);
+        object["required"] = json!(required);
     }
     object
 }
 
 fn schema(kind: FieldKind) -> Value {
     match kind {
-        FieldKind::Short(bytes) => json!({"type": "string", "maxLength": bytes}),
+        FieldKind::BoundedText(bytes) => json!({"type": "string", "maxLength": bytes}),
         FieldKind::Text => json!({"type": "string"}),
         FieldKind::Base64 => json!({"type": "string", "format": "byte"}),
-        FieldKind::Count => json!({"type": "integer", "format": "int64", "minimum": 0}),
-        FieldKind::Whole => json!({"type": "integer", "format": "int64"}),
-        FieldKind::Flag => json!({"type": "boolean"}),
+        FieldKind::Unsigned => json!({"type": "integer", "format": "int64", "minimum": 0}),
+        FieldKind::Integer => json!({"type": "integer", "format": "int64"}),
+        FieldKind::Bool => json!({"type": "boolean"}),
         FieldKind::Json => json!({}),
         FieldKind::List(item, usize::MAX) => json!({"type": "array", "items": schema(*item)}),
-        FieldKind::List(item, most) => {
-            json!({"type": "array", "items": schema(*item), "maxItems": most})
+        FieldKind::List(item, max_items) => {
+            json!({"type": "array", "items": schema(*item), "maxItems": max_items})
         }
         FieldKind::Map(value) => json!({"type": "object", "additionalProperties": schema(*value)}),
         FieldKind::Object(fields) => object(fields.iter()),

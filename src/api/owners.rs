@@ -4,26 +4,29 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Asker;
-use super::channels::{mismatch, without};
+use super::Requester;
+use super::channels::{feature_disabled, unexpected_reply};
 use super::error::ApiError;
 use super::results::ChangeResult;
 use crate::config::{Channels, Namespace};
-use crate::delivery::event::{Ask, Reply};
+use crate::delivery::event::{Reply, RequestKind};
 use crate::delivery::shared::Shared;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Incarnation;
-use crate::protocol::peer::{Act, Answer, Body, Found, Order, Query, Selection};
+use crate::protocol::peer::{
+    ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, OperationBody, Query,
+    Response,
+};
 use crate::protocol::user::UserChange;
 
 /// See the module. The files of the methods add what they ask.
-pub(super) struct Owners {
+pub(super) struct OwnerClient {
     pub(super) channels: Channels,
-    pub(super) asker: Arc<Asker>,
+    pub(super) requester: Arc<Requester>,
 }
 
-impl Owners {
+impl OwnerClient {
     pub(super) fn channel(&self, name: &str) -> Result<(Channel, &Namespace), ApiError> {
         let channel =
             Channel::parse(name).map_err(|error| ApiError::BadRequest(error.to_string()))?;
@@ -37,8 +40,8 @@ impl Owners {
         name: &str,
     ) -> Result<(Channel, &Namespace), ApiError> {
         let (channel, options) = self.channel(name)?;
-        let is_kept = options.options().is_stream();
-        if is_kept { Ok((channel, options)) } else { Err(without(name, "history")) }
+        let has_history = options.options().is_stream();
+        if has_history { Ok((channel, options)) } else { Err(feature_disabled(name, "history")) }
     }
 
     pub(super) fn inbox(&self, user: &str) -> Result<(Channel, &Namespace), ApiError> {
@@ -56,10 +59,10 @@ impl Owners {
         channel: Channel,
         options: ChannelOptions,
         query: Query,
-    ) -> Result<Shared<Answer>, ApiError> {
-        match self.asker.ask(channel, options, Ask::Read(query)).await? {
-            Reply::Read(answer) => Ok(answer),
-            reply => Err(mismatch(&reply)),
+    ) -> Result<Shared<Response>, ApiError> {
+        match self.requester.request(channel, options, RequestKind::Read(query)).await? {
+            Reply::Read(response) => Ok(response),
+            reply => Err(unexpected_reply(&reply)),
         }
     }
 
@@ -70,56 +73,74 @@ impl Owners {
     ) -> Result<ChangeResult, ApiError> {
         let (inbox, options) = self.inbox(user)?;
         change.check().map_err(|limit| ApiError::LimitExceeded(limit.to_string()))?;
-        match self.asker.ask(inbox, options.options(), Ask::Operation(Body::User(change))).await? {
+        match self
+            .requester
+            .request(inbox, options.options(), RequestKind::Operation(OperationBody::User(change)))
+            .await?
+        {
             Reply::Changed { copies } => Ok(ChangeResult { copies: Some(copies) }),
-            reply => Err(mismatch(&reply)),
+            reply => Err(unexpected_reply(&reply)),
         }
     }
 
     /// Waits until the user's connections follow a change of its subscription to a channel.
-    pub(super) async fn until_heeded(&self, user: &str, channel: Channel) -> Result<(), ApiError> {
+    pub(super) async fn wait_until_applied(
+        &self,
+        user: &str,
+        channel: Channel,
+    ) -> Result<(), ApiError> {
         let (inbox, options) = self.inbox(user)?;
-        match self.asker.ask(inbox, options.options(), Ask::Heed(channel)).await? {
-            Reply::Heeded => Ok(()),
-            reply => Err(mismatch(&reply)),
+        match self
+            .requester
+            .request(inbox, options.options(), RequestKind::AwaitApplied(channel))
+            .await?
+        {
+            Reply::Applied => Ok(()),
+            reply => Err(unexpected_reply(&reply)),
         }
     }
 
     /// Has an order carried out at connections of a user, or at those of anonymous clients if the id is empty. Returns
     /// what each of them answered.
-    pub(super) async fn order(
+    pub(super) async fn control_connections(
         &self,
         user: &str,
-        of: Selection,
-        act: Act,
+        selection: ConnectionSelector,
+        action: ConnectionAction,
     ) -> Result<Vec<Bytes>, ApiError> {
         let (user, options) = match user {
-            "" => (Channel::of_anonymous(), ChannelOptions::default()),
+            "" => (Channel::anonymous(), ChannelOptions::default()),
             user => self.inbox(user).map(|(inbox, options)| (inbox, options.options()))?,
         };
-        let order = Order::Connections { user: user.clone(), of, act };
-        let reply = self.asker.ask(user, options, Ask::Order(order.into())).await;
-        let Reply::Ordered { found, .. } = reply? else {
+        let command =
+            ControlCommand::Connections { user: user.clone(), selector: selection, action };
+        let reply =
+            self.requester.request(user, options, RequestKind::Control(command.into())).await;
+        let Reply::Control { results, .. } = reply? else {
             return Err(ApiError::Refused(ErrorCode::Internal));
         };
-        let connections = found.into_iter().filter_map(|(_, found)| match found {
-            Found::Connections(connections) => Some(connections),
+        let connections = results.into_iter().filter_map(|(_, results)| match results {
+            ControlResult::Connections(connections) => Some(connections),
             _ => None,
         });
         Ok(connections.flatten().collect())
     }
 
     /// Asks all nodes, and returns what each of them has found, and the names of those that were silent.
-    pub(super) async fn ask_nodes(
+    pub(super) async fn control_all_nodes(
         &self,
-        order: Order,
-    ) -> Result<(Vec<(Incarnation, Found)>, Vec<String>), ApiError> {
+        command: ControlCommand,
+    ) -> Result<(Vec<(Incarnation, ControlResult)>, Vec<String>), ApiError> {
         // Any name will do: no owner is asked.
-        let nowhere =
+        let placeholder =
             Channel::parse("nodes").map_err(|_| ApiError::Refused(ErrorCode::Internal))?;
-        match self.asker.ask(nowhere, Default::default(), Ask::Order(Arc::new(order))).await? {
-            Reply::Ordered { found, silent } => Ok((found, silent)),
-            reply => Err(mismatch(&reply)),
+        match self
+            .requester
+            .request(placeholder, Default::default(), RequestKind::Control(Arc::new(command)))
+            .await?
+        {
+            Reply::Control { results, unresponsive } => Ok((results, unresponsive)),
+            reply => Err(unexpected_reply(&reply)),
         }
     }
 }

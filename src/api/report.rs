@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::checkup::Checkup;
+use super::diagnostics::Diagnostics;
 use super::methods::*;
 use super::missing_values::{MISSING_SLOTS, MissingSlots};
 use crate::ownership::serving::Serving;
@@ -13,86 +13,86 @@ use crate::protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 object! {
     /// One node of the cluster. Nodes of earlier versions leave out some fields.
     pub NodeReport, REPORT:
-    name: NodeName = need(Text, "Its name.");
+    name: NodeName = required(Text, "Its name.");
     #[serde(with = "hex")]
-    incarnation: Incarnation = need(Text, "The number of this start of the node.");
-    state: NodeState = need(Text, "`joining`, `up`, `leaving` or `silent`.");
-    serving: ServingState = need(Text, "`full`, `standalone`, `degraded` or `no`.");
-    client_url: String = need(Text, "The URL for clients.");
+    incarnation: Incarnation = required(Text, "The number of this start of the node.");
+    state: NodeState = required(Text, "`joining`, `up`, `leaving` or `silent`.");
+    serving: ServingState = required(Text, "`full`, `standalone`, `degraded` or `no`.");
+    client_url: String = required(Text, "The URL for clients.");
     // `None` for a node alone.
-    link_address: Option<String> = need(Json, "The address for other nodes, or null.");
-    slots_owned: u32 = need(Count, "Slots that it owns.");
-    slots_claiming: u32 = need(Count, "Slots that it is about to own.");
+    link_address: Option<String> = required(Json, "The address for other nodes, or null.");
+    slots_owned: u32 = required(Unsigned, "Slots that it owns.");
+    slots_claiming: u32 = required(Unsigned, "Slots that it is about to own.");
     // The least number that a node of the cluster is set to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    copies: Option<u32> = may(Count, "How many nodes are to hold each slot.");
+    copies: Option<u32> = optional(Unsigned, "How many nodes are to hold each slot.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    copies_set: Option<u32> = may(Count, "The number that this node is set to.");
+    copies_set: Option<u32> = optional(Unsigned, "The number that this node is set to.");
     #[serde(default)]
-    slots_under_replicated: u32 = need(Count, "Slots with fewer copies.");
+    slots_under_replicated: u32 = required(Unsigned, "Slots with fewer copies.");
     // The others wait for more nodes.
     #[serde(default)]
-    slots_unrepaired: u32 = need(Count, "Those for which there are enough nodes.");
+    slots_unrepaired: u32 = required(Unsigned, "Those for which there are enough nodes.");
     // It holds data that the owner hasn't said to have.
     #[serde(default)]
-    slots_astray: u32 = need(Count, "Slots of others of which it may hold the only copy.");
+    slots_astray: u32 = required(Unsigned, "Slots of others of which it may hold the only copy.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missing_values: Option<MissingSlots> =
-        may(Object(MISSING_SLOTS), "Its slots whose latest values are with missing nodes, if there are any.");
+        optional(Object(MISSING_SLOTS), "Its slots whose latest values are with missing nodes, if there are any.");
     #[serde(default)]
-    changes_uncommitted: u64 = need(Count, "Changes that too few nodes hold yet.");
-    links: u32 = need(Count, "Links to other nodes.");
+    changes_uncommitted: u64 = required(Unsigned, "Changes that too few nodes hold yet.");
+    links: u32 = required(Unsigned, "Links to other nodes.");
     // There is more than one version while the cluster is updated.
     #[serde(default)]
     link_versions: BTreeMap<u16, u32> =
-        need(Map(&Count), "The number of links for each version that they speak.");
-    connections: u64 = need(Count, "Its connections.");
+        required(Map(&Unsigned), "The number of links for each version that they speak.");
+    connections: u64 = required(Unsigned, "Its connections.");
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     ports: BTreeMap<String, u64> =
-        may(Map(&Count), "Connections of your processes, for each protocol that has a port.");
+        optional(Map(&Unsigned), "Connections of your processes, for each protocol that has a port.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    users: Option<u64> = may(Count, "Their users.");
+    users: Option<u64> = optional(Unsigned, "Their users.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    subscriptions: Option<u64> = may(Count, "Their subscriptions.");
+    subscriptions: Option<u64> = optional(Unsigned, "Their subscriptions.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    channels: Option<u64> = may(Count, "Channels with subscribers on the node.");
-    uptime_s: u64 = need(Count, "Seconds since its start.");
+    channels: Option<u64> = optional(Unsigned, "Channels with subscribers on the node.");
+    uptime_s: u64 = required(Unsigned, "Seconds since its start.");
     // Without the times when all nodes were down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    lived_ms: Option<u64> = may(Count, "How long the cluster has lived, in milliseconds.");
+    lived_ms: Option<u64> = optional(Unsigned, "How long the cluster has lived, in milliseconds.");
     // Only nodes with `data_dir` say it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     data_behind_s: Option<u64> =
-        may(Count, "For how many seconds more than `data_sync` something isn't in `data_dir` yet.");
+        optional(Unsigned, "For how many seconds more than `data_sync` something isn't in `data_dir` yet.");
     // Its disk tells it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former_name: Option<NodeName> =
-        may(Text, "The name that it had when it last ran, if it has another one since.");
+        optional(Text, "The name that it had when it last ran, if it has another one since.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory_bytes: Option<u64> = may(Count, "Bytes of memory that it takes.");
+    memory_bytes: Option<u64> = optional(Unsigned, "Bytes of memory that it takes.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory_max_bytes: Option<u64> = may(Count, "Bytes of memory that it may take.");
+    memory_max_bytes: Option<u64> = optional(Unsigned, "Bytes of memory that it may take.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    commands_per_s: Option<u64> = may(Count, "Commands that clients send it in a second.");
+    commands_per_s: Option<u64> = optional(Unsigned, "Commands that clients send it in a second.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    messages_per_s: Option<u64> = may(Count, "Messages that it sends clients in a second.");
+    messages_per_s: Option<u64> = optional(Unsigned, "Messages that it sends clients in a second.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    events_noted: Option<u64> = may(Count, "How many events it has noted since its start.");
+    events_noted: Option<u64> = optional(Unsigned, "How many events it has noted since its start.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<NodeName> =
-        may(List(&Text, MANY), "Nodes that are gone and haven't said that they leave.");
+        optional(List(&Text, UNBOUNDED), "Nodes that are gone and haven't said that they leave.");
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     round_trips_us: BTreeMap<NodeName, u64> =
-        may(Map(&Count), "Round trips to linked nodes, in microseconds.");
-    version: String = need(Text, "Its version.");
-    view_hash: String = need(Text, "Nodes that see the same nodes have the same hash.");
+        optional(Map(&Unsigned), "Round trips to linked nodes, in microseconds.");
+    version: String = required(Text, "Its version.");
+    view_hash: String = required(Text, "Nodes that see the same nodes have the same hash.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    checkup: Option<Box<Checkup>> = may(Json, "What `orbweb doctor` judges.");
+    checkup: Option<Box<Diagnostics>> = optional(Json, "What `orbweb doctor` judges.");
 }
 
 impl NodeReport {
     /// A row for a node that doesn't answer: its numbers are 0.
-    pub fn silent(id: NodeId, client_url: String, link_address: Option<String>) -> Self {
+    pub fn unresponsive(id: NodeId, client_url: String, link_address: Option<String>) -> Self {
         Self {
             name: id.name,
             incarnation: id.incarnation,
@@ -197,7 +197,7 @@ impl fmt::Display for ServingState {
 
 /// The slot of a key, and the nodes that are responsible for it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Located {
+pub struct KeyPlacement {
     /// The slot of the key.
     pub slot: Slot,
     /// The owner by this node's view; `None` if the view is empty.
@@ -209,9 +209,9 @@ pub struct Located {
 object! {
     /// A [`NodeId`] as JSON.
     pub NodeRef, NODE_REF:
-    name: NodeName = need(Text, "Its name.");
+    name: NodeName = required(Text, "Its name.");
     #[serde(with = "hex")]
-    incarnation: Incarnation = need(Text, "The number of this start of the node.");
+    incarnation: Incarnation = required(Text, "The number of this start of the node.");
 }
 
 impl From<NodeId> for NodeRef {
@@ -232,11 +232,16 @@ mod hex {
 
     use crate::protocol::ids::Incarnation;
 
-    pub(super) fn serialize<S: Serializer>(id: &Incarnation, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(id)
+    pub(super) fn serialize<S: Serializer>(
+        id: &Incarnation,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(id)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Incarnation, D::Error> {
-        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Incarnation, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }

@@ -30,10 +30,10 @@ pub(super) struct PublishResult {
     copies: Option<u8>,
 }
 
-pub(super) const PLACE: &[FieldSpec] = &[
-    may("offset", Count, "Its place in the stream, if the channel has a history."),
-    may("epoch", Text, "The epoch of the offset."),
-    may("copies", Count, "The number of nodes that hold it."),
+pub(super) const PUBLISH_RESULT: &[FieldSpec] = &[
+    optional("offset", Unsigned, "Its place in the stream, if the channel has a history."),
+    optional("epoch", Text, "The epoch of the offset."),
+    optional("copies", Unsigned, "The number of nodes that hold it."),
 ];
 
 impl PublishResult {
@@ -51,9 +51,9 @@ impl PublishResult {
 pub(super) struct Encoded(pub(super) Bytes);
 
 impl Serialize for Encoded {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let json: &RawValue = serde_json::from_slice(&self.0).map_err(S::Error::custom)?;
-        json.serialize(to)
+        json.serialize(serializer)
     }
 }
 
@@ -67,16 +67,16 @@ pub(super) struct HistoryResult {
 
 impl HistoryResult {
     /// The whole reply, of which the long part isn't copied.
-    pub(super) fn in_parts(self) -> [Bytes; 3] {
+    pub(super) fn into_parts(self) -> [Bytes; 3] {
         let Self { publications, offset, epoch } = self;
-        let end = format!(r#","offset":{offset},"epoch":"{epoch}"}}}}"#);
-        [r#"{"result":{"publications":"#.into(), publications.0, end.into()]
+        let suffix = format!(r#","offset":{offset},"epoch":"{epoch}"}}}}"#);
+        [r#"{"result":{"publications":"#.into(), publications.0, suffix.into()]
     }
 }
 
 /// The publications of a history as the API shows them.
 pub(super) fn publications(all: &[message::Publication]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(message::Publication::room_for(all));
+    let mut out = Vec::with_capacity(message::Publication::reply_capacity(all));
     // Items are made one by one, because all of them would take as much memory again.
     let items = all.iter().cloned().map(PublicationJson::from);
     let written = serde_json::Serializer::new(&mut out).collect_seq(items);
@@ -85,18 +85,18 @@ pub(super) fn publications(all: &[message::Publication]) -> Vec<u8> {
 }
 
 /// One publication as the API shows it, as a line.
-pub(super) fn line(one: message::Publication) -> Vec<u8> {
-    let mut line = serde_json::to_vec(&PublicationJson::from(one)).unwrap_or_default();
+pub(super) fn publication_line(publication: message::Publication) -> Vec<u8> {
+    let mut line = serde_json::to_vec(&PublicationJson::from(publication)).unwrap_or_default();
     line.push(b'\n');
     line
 }
 
 /// The clients of a presence as the API shows them, by their ids.
 pub(super) fn presence(clients: &[message::ClientInfo]) -> Vec<u8> {
-    let named = clients.iter().cloned().map(|info| (info.client.to_string(), info.into()));
-    let named: BTreeMap<String, ClientJson> = named.collect();
-    let mut out = Vec::with_capacity(message::ClientInfo::room_for(clients));
-    let written = serde_json::to_writer(&mut out, &named);
+    let by_id = clients.iter().cloned().map(|info| (info.client.to_string(), info.into()));
+    let by_id: BTreeMap<String, ClientJson> = by_id.collect();
+    let mut out = Vec::with_capacity(message::ClientInfo::reply_capacity(clients));
+    let written = serde_json::to_writer(&mut out, &by_id);
     debug_assert!(written.is_ok(), "a Vec refused bytes");
     out
 }
@@ -113,10 +113,10 @@ struct PublicationJson {
 }
 
 pub(super) const PUBLICATION: &[FieldSpec] = &[
-    need("data", Json, "What subscribers got."),
-    need("offset", Count, "Its place in the stream."),
-    may("info", Object(CLIENT), "The client that published it."),
-    may("tags", Map(&Text), "Texts beside the data."),
+    required("data", Json, "What subscribers got."),
+    required("offset", Unsigned, "Its place in the stream."),
+    optional("info", Object(CLIENT), "The client that published it."),
+    optional("tags", Map(&Text), "Texts beside the data."),
 ];
 
 impl From<message::Publication> for PublicationJson {
@@ -143,10 +143,10 @@ struct ClientJson {
 }
 
 pub(super) const CLIENT: &[FieldSpec] = &[
-    need("client", Text, "The id of the client."),
-    need("user", Text, "The id of its user."),
-    may("conn_info", Json, "What others see of the connection."),
-    may("chan_info", Json, "What others see of it in the channel."),
+    required("client", Text, "The id of the client."),
+    required("user", Text, "The id of its user."),
+    optional("conn_info", Json, "What others see of the connection."),
+    optional("chan_info", Json, "What others see of it in the channel."),
 ];
 
 impl From<message::ClientInfo> for ClientJson {
@@ -168,7 +168,7 @@ pub(super) struct PresenceResult {
 
 impl PresenceResult {
     /// The whole reply, of which the long part isn't copied.
-    pub(super) fn in_parts(self) -> [Bytes; 3] {
+    pub(super) fn into_parts(self) -> [Bytes; 3] {
         [r#"{"result":{"presence":"#.into(), self.presence.0, "}}".into()]
     }
 }
@@ -187,8 +187,8 @@ pub(super) struct ChangeResult {
     pub(super) copies: Option<u8>,
 }
 
-pub(super) const HELD: &[FieldSpec] =
-    &[may("copies", Count, "The number of nodes that hold the change.")];
+pub(super) const CHANGE_RESULT: &[FieldSpec] =
+    &[optional("copies", Unsigned, "The number of nodes that hold the change.")];
 
 /// Result of `session_get`.
 #[derive(Serialize)]

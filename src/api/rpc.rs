@@ -9,21 +9,21 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::Api;
 use super::error::ApiError;
-use super::fields::Params;
 use super::methods::*;
-use crate::hooks::{Failure, Question, Refused, Verdict};
+use super::params::Params;
+use crate::hooks::{BackendError, Decision, HookError, HookRequest};
 use crate::protocol::codes::ErrorCode;
 
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "rpc",
     right: Manage,
-    does: "Calls a method of the operator's backend.",
-    takes: &[&[
-        need("method", Text, "The name of the method."),
-        may("params", Json, "Its argument."),
-        may("data", Json, "The same."),
+    summary: "Calls a method of the operator's backend.",
+    params: &[&[
+        required("method", Text, "The name of the method."),
+        optional("params", Json, "Its argument."),
+        optional("data", Json, "The same."),
     ]],
-    gives: &[may("data", Json, "What the backend returns.")],
+    result: &[optional("data", Json, "What the backend returns.")],
     run: run!(rpc),
 }];
 
@@ -36,7 +36,7 @@ pub(super) struct RpcResult {
 /// The result of a backend, as for clients.
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Returned<'a> {
+struct BackendResult<'a> {
     data: Option<Box<RawValue>>,
     #[serde(borrow)]
     b64data: Option<Cow<'a, str>>,
@@ -49,40 +49,41 @@ impl Api {
         let method: String = fields.required("method")?;
         let Some(backend) = self.hooks.rpc() else {
             let method: String = method.chars().take(64).collect();
-            let why = format!("{method:?} of `rpc`: `client.rpc_hook` isn't set");
-            return Err(ApiError::MethodNotFound(why));
+            let reason = format!("{method:?} of `rpc`: `client.rpc_hook` isn't set");
+            return Err(ApiError::MethodNotFound(reason));
         };
-        let question = Question {
+        let request = HookRequest {
             transport: "server_api",
             protocol: "json",
             // A service is no user, so the backend gives it what it gives anybody.
             user: Some(""),
             method: &method,
             data: params.or(data).map_or("", RawValue::get).as_bytes(),
-            ..Question::default()
+            ..HookRequest::default()
         };
-        let question = backend.call(&question, None);
-        let question = question.map_err(|error| ApiError::BadRequest(error.to_string()))?;
-        match backend.ask(question).await {
-            Ok(Ok(Verdict::Allowed(result, _))) => returned(result.as_deref()).map_err(|why| {
-                backend.note(&Failure::Wrong(why));
-                ApiError::Refused(ErrorCode::Internal)
-            }),
-            Ok(Ok(Verdict::Refused(Refused { code, message, .. }))) => {
-                Err(ApiError::Told { code, message })
+        let request = backend.prepare(&request, None);
+        let request = request.map_err(|error| ApiError::BadRequest(error.to_string()))?;
+        match backend.send(request).await {
+            Ok(Ok(Decision::Allowed(result, _))) => parse_backend_result(result.as_deref())
+                .map_err(|reason| {
+                    backend.log_error(&HookError::InvalidResponse(reason));
+                    ApiError::Refused(ErrorCode::Internal)
+                }),
+            Ok(Ok(Decision::Refused(BackendError { code, message, .. }))) => {
+                Err(ApiError::Backend { code, message })
             }
-            Ok(Ok(Verdict::Closed { code, reason })) => {
-                Err(ApiError::Told { code: code.into(), message: reason })
+            Ok(Ok(Decision::Disconnect { code, reason })) => {
+                Err(ApiError::Backend { code: code.into(), message: reason })
             }
             // The hook's own log line says why.
-            Ok(Err(_)) | Err(_) => Err(ApiError::NoAnswer),
+            Ok(Err(_)) | Err(_) => Err(ApiError::Timeout),
         }
     }
 }
 
-fn returned(result: Option<&RawValue>) -> Result<RpcResult, String> {
+fn parse_backend_result(result: Option<&RawValue>) -> Result<RpcResult, String> {
     let text = result.map_or("{}", RawValue::get);
-    let Returned { data, b64data } =
+    let BackendResult { data, b64data } =
         serde_json::from_str(text).map_err(|error| format!("`result`: {error}"))?;
     let Some(text) = b64data.filter(|text| !text.is_empty()) else {
         return Ok(RpcResult { data });

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::error::ApiError;
-use super::{Api, Asker, key, results};
+use super::{Api, Requester, auth, results};
 use crate::config::ApiRight;
-use crate::delivery::event::{Ask, Delivery, DeliveryBody, Recover};
+use crate::delivery::event::{Delivery, DeliveryBody, Recover, RequestKind};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{ClientId, Epoch, StreamEpoch};
 use crate::protocol::message::Publication;
@@ -28,7 +28,7 @@ const TAILS_MAX: usize = 64;
 /// Lines that may wait for one reader, each up to some 64 KiB.
 const LINES_MAX: usize = 256;
 /// Pause after which an empty line is sent, by which a reader that is gone is noticed.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(10);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The readers of a node.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ struct TailReader {
 
 /// The lines for one reader. The subscription ends with it.
 struct Tail {
-    asker: Arc<Asker>,
+    requester: Arc<Requester>,
     channel: Channel,
     options: ChannelOptions,
     client: ClientId,
@@ -61,23 +61,23 @@ impl Tails {
         match &delivery.body {
             DeliveryBody::Publication { message, position, .. } => {
                 let Some(readers) = tails.get_mut(&delivery.channel) else { return };
-                let nowhere = StreamEpoch { epoch: Epoch::NONE, index: 0 };
-                let (epoch, offset) = position.map_or((nowhere, 0), |it| (it.epoch, it.offset));
+                let no_epoch = StreamEpoch { epoch: Epoch::NONE, index: 0 };
+                let (epoch, offset) = position.map_or((no_epoch, 0), |it| (it.epoch, it.offset));
                 let publication = Publication { epoch, offset, message: message.clone() };
-                let line = Bytes::from(results::line(publication));
+                let line = Bytes::from(results::publication_line(publication));
                 readers.retain(|reader| reader.lines.try_send(line.clone()).is_ok());
             }
-            DeliveryBody::Lost => drop(tails.remove(&delivery.channel)),
+            DeliveryBody::StreamLost => drop(tails.remove(&delivery.channel)),
             _ => {}
         }
     }
 
     /// Ends all, because something was lost and nobody knows what.
-    pub(super) fn end(&self) {
+    pub(super) fn close_all(&self) {
         lock(&self.0).clear();
     }
 
-    fn enter(&self, channel: &Channel, reader: TailReader) -> Result<(), ApiError> {
+    fn register(&self, channel: &Channel, reader: TailReader) -> Result<(), ApiError> {
         let mut tails = lock(&self.0);
         if tails.values().map(Vec::len).sum::<usize>() >= TAILS_MAX {
             return Err(ApiError::LimitExceeded(format!(
@@ -88,7 +88,7 @@ impl Tails {
         Ok(())
     }
 
-    fn leave(&self, channel: &Channel, client: ClientId) {
+    fn unregister(&self, channel: &Channel, client: ClientId) {
         let mut tails = lock(&self.0);
         if let Some(readers) = tails.get_mut(channel) {
             readers.retain(|reader| reader.client != client);
@@ -101,27 +101,27 @@ impl Tails {
 
 impl Tail {
     async fn open(
-        asker: Arc<Asker>,
+        requester: Arc<Requester>,
         channel: Channel,
         options: ChannelOptions,
     ) -> Result<Self, ApiError> {
         let client = ClientId(rand::random());
         let (sender, lines) = mpsc::channel(LINES_MAX);
-        asker.tails.enter(&channel, TailReader { client, lines: sender })?;
-        let tail = Self { asker, channel, options, client, lines };
-        let ask = Ask::Subscribe { client, info: None, recover: Recover::No };
-        tail.asker.ask(tail.channel.clone(), options, ask).await?;
+        requester.tails.register(&channel, TailReader { client, lines: sender })?;
+        let tail = Self { requester, channel, options, client, lines };
+        let kind = RequestKind::Subscribe { client, info: None, recover: Recover::No };
+        tail.requester.request(tail.channel.clone(), options, kind).await?;
         Ok(tail)
     }
 }
 
 impl Drop for Tail {
     fn drop(&mut self) {
-        self.asker.tails.leave(&self.channel, self.client);
-        let (asker, channel) = (self.asker.clone(), self.channel.clone());
-        let (options, ask) = (self.options, Ask::Unsubscribe { client: self.client });
+        self.requester.tails.unregister(&self.channel, self.client);
+        let (requester, channel) = (self.requester.clone(), self.channel.clone());
+        let (options, kind) = (self.options, RequestKind::Unsubscribe { client: self.client });
         // The cores must hear it, or they would go on delivering to nobody.
-        tasks::single(async move { asker.tell(channel, options, ask).await });
+        tasks::spawn_isolated(async move { requester.notify(channel, options, kind).await });
     }
 }
 
@@ -133,22 +133,23 @@ pub(super) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let caller = api.find_key(&uri, &headers)?;
-    key::permit(caller, "tail", ApiRight::Read).inspect_err(|error| api.strangers.note(error))?;
+    auth::authorize(caller, "tail", ApiRight::Read)
+        .inspect_err(|error| api.refused_callers.log(error))?;
     let (channel, namespace) = api.owners.channel(&channel)?;
     if channel.user().is_some() || channel.status_user().is_some() {
         return Err(ApiError::NotAvailable(format!(
             "`{channel}` belongs to a user, who would count as online while you look: read its `history`"
         )));
     }
-    let tail = Tail::open(api.owners.asker.clone(), channel, namespace.options()).await?;
-    let departure = api.departure.clone();
-    let lines = unfold((tail, departure), |(mut tail, departure)| async {
+    let tail = Tail::open(api.owners.requester.clone(), channel, namespace.options()).await?;
+    let drain_state = api.drain_state.clone();
+    let lines = unfold((tail, drain_state), |(mut tail, drain_state)| async {
         let line = tokio::select! {
             line = tail.lines.recv() => line?,
-            () = sleep(SIGN_OF_LIFE) => Bytes::from_static(b"\n"),
-            () = departure.closing() => return None,
+            () = sleep(KEEP_ALIVE_INTERVAL) => Bytes::from_static(b"\n"),
+            () = drain_state.closing() => return None,
         };
-        Some((Ok::<_, std::convert::Infallible>(line), (tail, departure)))
+        Some((Ok::<_, std::convert::Infallible>(line), (tail, drain_state)))
     });
     let body = Body::from_stream(lines);
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())

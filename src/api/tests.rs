@@ -10,29 +10,29 @@ use hyper_util::service::TowerToHyperService;
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
 
-use super::question::{Answers, AskedNodes, ClusterQuestion};
+use super::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
 use super::*;
-use crate::config::{Channels, Namespace, SecretText};
-use crate::delivery::event::{Ask, Event, Reply};
+use crate::config::{Channels, Namespace, SecretString};
+use crate::delivery::event::{Event, Reply, RequestKind};
 use crate::mailbox::{ShardMessage, ShardSender};
-use crate::memory::Memory;
+use crate::memory::MemoryBudget;
 use crate::ownership::serving::Serving;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot, StreamEpoch};
 use crate::protocol::message::{ClientInfo, Message, Publication};
-use crate::protocol::peer::{self, Answer, Attribute, Query};
+use crate::protocol::peer::{self, Attribute, Query, Response};
 use crate::protocol::time;
 use crate::protocol::user::{Status, UserState};
 use crate::protocol::version;
 
+mod admin_page;
 mod control;
+mod drain;
 mod keys;
-mod leaving;
 mod libraries;
 mod openapi;
-mod page;
+mod outbox;
 mod publish;
-mod rows;
 mod rpc;
 mod users;
 mod values;
@@ -43,7 +43,7 @@ const EPOCH: StreamEpoch =
     StreamEpoch { epoch: Epoch { term: 3, owner: Incarnation(7) }, index: 5 };
 const EPOCH_TEXT: &str = "3.5.00000000000000000000000000000007";
 
-fn named(name: &str) -> NodeRef {
+fn node_ref(name: &str) -> NodeRef {
     NodeRef { name: name.parse().expect("a name"), incarnation: Incarnation(7) }
 }
 
@@ -89,14 +89,14 @@ fn report() -> NodeReport {
 }
 
 /// Facts of a node; not ready if it has reasons.
-struct Facts {
+struct FakeContext {
     reasons: Vec<String>,
     registry: Arc<Registry>,
-    departure: Departure,
+    drain_state: DrainState,
 }
 
 #[async_trait]
-impl NodeFacts for Facts {
+impl NodeContext for FakeContext {
     async fn ready(&self) -> Result<(), Vec<String>> {
         if self.reasons.is_empty() { Ok(()) } else { Err(self.reasons.clone()) }
     }
@@ -109,11 +109,11 @@ impl NodeFacts for Facts {
         vec![report()]
     }
 
-    async fn locate(&self, key: &str) -> Located {
-        Located {
-            slot: Slot::of(key, 16384),
-            owner: Some(named("n1")),
-            successors: vec![named("n2")],
+    async fn locate(&self, key: &str) -> KeyPlacement {
+        KeyPlacement {
+            slot: Slot::for_key(key, 16384),
+            owner: Some(node_ref("n1")),
+            successors: vec![node_ref("n2")],
         }
     }
 
@@ -121,9 +121,9 @@ impl NodeFacts for Facts {
         self.registry.clone()
     }
 
-    async fn ask(&self, question: ClusterQuestion, _nodes: AskedNodes) -> Answers {
-        let answer = match question {
-            ClusterQuestion::Survey => json!({
+    async fn query(&self, query: ClusterQuery, _nodes: QueryTarget) -> QueryResponses {
+        let response = match query {
+            ClusterQuery::Survey => json!({
                 "busiest": [{"channel": "chat:a", "per_minute": 9}],
                 "rooms": [{"channel": "chat:a", "clients": 3}],
                 "histories": [{"channel": "chat:a", "publications": 2, "bytes": 500}],
@@ -138,24 +138,24 @@ impl NodeFacts for Facts {
                     {"cause": "origin", "fault": "it may not", "count": 2, "lately": 1, "detail": "why"}
                 ],
             }),
-            ClusterQuestion::Events => json!([
+            ClusterQuery::Events => json!([
                 {"time_ms": 5, "node": "n1", "alarming": true, "about": "gone", "text": "n2 died."}
             ]),
-            ClusterQuestion::About { user, .. } => json!({
+            ClusterQuery::About { user, .. } => json!({
                 "incidents": [{"ms_ago": 5000, "times": 1, "text": format!("refused {user}")}],
                 "subscribers": [{"user": "u", "client": "c", "node": "n1"}],
             }),
-            ClusterQuestion::Ports => json!([{"to": "n2", "address": "127.0.0.1:7402"}]),
-            ClusterQuestion::TokenKeys => json!(null),
-            ClusterQuestion::Leave => json!(true),
-            ClusterQuestion::GiveUpValues => json!({"waiting": 3, "abandoned": 0, "nodes": ["n2"]}),
+            ClusterQuery::Ports => json!([{"to": "n2", "address": "127.0.0.1:7402"}]),
+            ClusterQuery::TokenKeys => json!(null),
+            ClusterQuery::Leave => json!(true),
+            ClusterQuery::GiveUpValues => json!({"waiting": 3, "abandoned": 0, "nodes": ["n2"]}),
         };
-        let told = vec![("n1".parse().expect("a name"), answer.to_string().into())];
-        Answers { told, missing: Vec::new() }
+        let responses = vec![("n1".parse().expect("a name"), response.to_string().into())];
+        QueryResponses { responses, missing: Vec::new() }
     }
 
-    fn departure(&self) -> Departure {
-        self.departure.clone()
+    fn drain_state(&self) -> DrainState {
+        self.drain_state.clone()
     }
 }
 
@@ -163,14 +163,14 @@ impl NodeFacts for Facts {
 struct Node {
     api: Arc<Api>,
     router: Router,
-    asked: Arc<Mutex<Vec<(String, Ask)>>>,
-    departure: Departure,
+    requests: Arc<Mutex<Vec<(String, RequestKind)>>>,
+    drain_state: DrainState,
 }
 
 fn config() -> Config {
     let chat = Namespace { allow_publish: false, ..Channels::dev_chat() };
     let mut config = Config { dev: true, ..Config::default() };
-    config.api.keys = vec![SecretText::new("fedcba9876543210"), SecretText::new(KEY)].into();
+    config.api.keys = vec![SecretString::new("fedcba9876543210"), SecretString::new(KEY)].into();
     config.channels.namespaces.insert("chat".to_owned(), chat);
     config.channels.dev = true;
     config
@@ -181,31 +181,32 @@ fn node() -> Node {
 }
 
 fn node_with(config: &Config, reasons: Vec<String>) -> Node {
-    let (cores, mut events) = CoreSender::channel();
+    let (engine, mut events) = EngineSender::channel();
     let (replies, mailbox) = ShardSender::channel();
     let mut registry = Registry::default();
     let metrics = ApiMetrics::register(&mut registry);
-    let departure = Departure::default();
+    let drain_state = DrainState::default();
     let registry = Arc::new(registry);
-    let facts = Arc::new(Facts { reasons, registry, departure: departure.clone() });
-    let store = Store::new(cores.clone(), None, Arc::default(), STORE_SHARD, config.slots);
+    let context = Arc::new(FakeContext { reasons, registry, drain_state: drain_state.clone() });
+    let store = Store::new(engine.clone(), None, Arc::default(), STORE_SHARD, config.slots);
     let (store_replies, store_mailbox) = ShardSender::channel();
     tokio::spawn(store.clone().read_replies(store_mailbox));
-    let (cores, memory) = (ApiCores { cores, shard: ShardId(4), store }, Memory::default());
-    let api = Api::new(config, cores, rpc::hooks(), facts, metrics, memory, time::wall);
-    let asked = Arc::new(Mutex::new(Vec::new()));
+    let (engine, memory) =
+        (EngineAccess { engine, shard: ShardId(4), store }, MemoryBudget::default());
+    let api = Api::new(config, engine, rpc::hooks(), context, metrics, memory, time::wall_time);
+    let requests = Arc::new(Mutex::new(Vec::new()));
     tokio::spawn(api.read_replies(mailbox));
-    let seen = asked.clone();
+    let recorded = requests.clone();
     tokio::spawn(async move {
-        let mut values = values::KeptValues::default();
+        let mut values = values::FakeStore::default();
         while let Some(event) = events.recv().await {
             let (id, reply) = match event {
                 Event::Request(request) => {
-                    let reply = values.reply(&request.ask);
-                    let reply =
-                        reply.unwrap_or_else(|| core(request.channel.as_str(), &request.ask));
-                    let asked = (request.channel.to_string(), request.ask);
-                    seen.lock().expect("no panic").push(asked);
+                    let reply = values.reply(&request.kind);
+                    let reply = reply
+                        .unwrap_or_else(|| scripted_reply(request.channel.as_str(), &request.kind));
+                    let requests = (request.channel.to_string(), request.kind);
+                    recorded.lock().expect("no panic").push(requests);
                     (request.id, reply)
                 }
                 other => panic!("the API never sends {other:?}"),
@@ -216,33 +217,33 @@ fn node_with(config: &Config, reasons: Vec<String>) -> Node {
     });
     let page = admin::page_router(api.clone());
     let router = admin_router(api.clone()).merge(client_router(api.clone())).merge(page);
-    Node { api, router, asked, departure }
+    Node { api, router, requests, drain_state }
 }
 
 /// The answers of the scripted core, by channel and request.
-fn core(channel: &str, ask: &Ask) -> Reply {
-    let top = Position { epoch: EPOCH, offset: 8 };
+fn scripted_reply(channel: &str, kind: &RequestKind) -> Reply {
+    let latest = Position { epoch: EPOCH, offset: 8 };
     let alice = ClientInfo {
         user: "alice".into(),
         client: ClientId(1),
         conn_info: r#"{"name":"A"}"#.into(),
         chan_info: Default::default(),
     };
-    let read = |answer: Answer| Reply::Read(answer.into());
-    match (channel, ask) {
+    let read = |response: Response| Reply::Read(response.into());
+    match (channel, kind) {
         ("chat:failing", _) => Reply::Failed(ErrorCode::Internal),
-        (_, Ask::Fanout(_)) => Reply::Published { position: None, copies: 0 },
-        (_, Ask::Operation(peer::Body::Show { .. })) => {
+        (_, RequestKind::Fanout(_)) => Reply::Published { position: None, copies: 0 },
+        (_, RequestKind::Operation(peer::OperationBody::PublishTransient { .. })) => {
             Reply::Published { position: None, copies: 2 }
         }
-        (_, Ask::Operation(peer::Body::Publish { .. })) => {
-            Reply::Published { position: Some(top), copies: 2 }
+        (_, RequestKind::Operation(peer::OperationBody::Publish { .. })) => {
+            Reply::Published { position: Some(latest), copies: 2 }
         }
-        (_, Ask::Read(Query::Presence)) => read(Answer::Presence(vec![alice])),
-        (_, Ask::Read(Query::PresenceStats)) => {
-            read(Answer::PresenceStats { clients: 3, users: 2 })
+        (_, RequestKind::Read(Query::Presence)) => read(Response::Presence(vec![alice])),
+        (_, RequestKind::Read(Query::PresenceStats)) => {
+            read(Response::PresenceStats { clients: 3, users: 2 })
         }
-        (_, Ask::Read(Query::History(wanted))) => {
+        (_, RequestKind::Read(Query::History(query))) => {
             let message = Arc::new(Message {
                 data: r#"{"t":"hi"}"#.into(),
                 info: Some(alice),
@@ -250,20 +251,25 @@ fn core(channel: &str, ask: &Ask) -> Reply {
                 time_ms: 0,
             });
             let all = vec![Publication { epoch: EPOCH, offset: 8, message }];
-            let publications = if wanted.limit > 0 { all } else { Vec::new() };
-            read(Answer::History { publications, position: top })
+            let publications = if query.limit > 0 { all } else { Vec::new() };
+            read(Response::History { publications, position: latest })
         }
-        (_, Ask::Operation(peer::Body::User(_) | peer::Body::RemoveHistory)) => {
-            Reply::Changed { copies: 2 }
+        (
+            _,
+            RequestKind::Operation(
+                peer::OperationBody::User(_) | peer::OperationBody::RemoveHistory,
+            ),
+        ) => Reply::Changed { copies: 2 },
+        (_, RequestKind::AwaitApplied(_)) => Reply::Applied,
+        (_, RequestKind::Control(command)) => control::control_reply(command),
+        (_, RequestKind::Read(Query::User)) => {
+            read(Response::User(UserState::Status(Status::Offline(5))))
         }
-        (_, Ask::Heed(_)) => Reply::Heeded,
-        (_, Ask::Order(order)) => control::ordered(order),
-        (_, Ask::Read(Query::User)) => read(Answer::User(UserState::Status(Status::Offline(5)))),
-        (_, Ask::Read(Query::Attributes(_))) => {
+        (_, RequestKind::Read(Query::Attributes(_))) => {
             let attribute = Attribute { key: "k".into(), value: r#"{"n":1}"#.into() };
-            read(Answer::Attributes(vec![attribute]))
+            read(Response::Attributes(vec![attribute]))
         }
-        (_, ask) => panic!("the API never asks for {ask:?}"),
+        (_, kind) => panic!("the API never asks for {kind:?}"),
     }
 }
 
@@ -296,22 +302,23 @@ impl Node {
     }
 
     /// Calls a method that must fail, and returns its code and message.
-    async fn refused(&self, method: &str, body: Value) -> (u64, String) {
+    async fn call_err(&self, method: &str, body: Value) -> (u64, String) {
         let reply = self.call(method, body).await;
         let error = &reply["error"];
         let text = error["message"].as_str().unwrap_or_default().to_owned();
         (error["code"].as_u64().unwrap_or_default(), text)
     }
 
-    fn asked(&self) -> Vec<(String, Ask)> {
-        std::mem::take(&mut *self.asked.lock().expect("no panic"))
+    fn take_requests(&self) -> Vec<(String, RequestKind)> {
+        std::mem::take(&mut *self.requests.lock().expect("no panic"))
     }
 
     fn published(&self) -> Arc<Message> {
-        match self.asked().pop() {
+        match self.take_requests().pop() {
             Some((
                 _,
-                Ask::Operation(peer::Body::Publish { message, .. }) | Ask::Fanout(message),
+                RequestKind::Operation(peer::OperationBody::Publish { message, .. })
+                | RequestKind::Fanout(message),
             )) => message,
             other => panic!("nothing was published, but {other:?}"),
         }
@@ -319,7 +326,7 @@ impl Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn presence_is_by_client() {
+async fn presence_is_keyed_by_client_id() {
     let node = node();
     let reply = node.call("presence", json!({"channel": "chat:x"})).await;
     let id = "00000000000000000000000000000001";
@@ -327,7 +334,7 @@ async fn presence_is_by_client() {
     assert_eq!(reply, json!({"result": {"presence": {id: alice}}}));
     let reply = node.call("presence_stats", json!({"channel": "chat:x"})).await;
     assert_eq!(reply, json!({"result": {"num_clients": 3, "num_users": 2}}));
-    assert_eq!(node.refused("presence", json!({"channel": "plain"})).await.0, 108);
+    assert_eq!(node.call_err("presence", json!({"channel": "plain"})).await.0, 108);
 }
 
 #[tokio::test(start_paused = true)]
@@ -336,41 +343,41 @@ async fn history_reads_the_stream() {
     let reply = node.call("history", json!({"channel": "chat:x", "limit": 10})).await;
     let alice = json!({"client": "00000000000000000000000000000001", "user": "alice", "conn_info": {"name": "A"}});
     let publication = json!({"data": {"t": "hi"}, "offset": 8, "info": alice, "tags": {"k": "v"}});
-    let whole = json!({"publications": [publication], "offset": 8, "epoch": EPOCH_TEXT});
-    assert_eq!(reply, json!({"result": whole}));
+    let expected = json!({"publications": [publication], "offset": 8, "epoch": EPOCH_TEXT});
+    assert_eq!(reply, json!({"result": expected}));
     let reply = node.call("history", json!({"channel": "chat:x"})).await;
     assert_eq!(reply["result"]["publications"], json!([]));
-    assert_eq!(node.refused("history", json!({"channel": "plain"})).await.0, 108);
+    assert_eq!(node.call_err("history", json!({"channel": "plain"})).await.0, 108);
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_remove_says_how_many_nodes_hold_the_change() {
+async fn history_remove_returns_the_replica_count() {
     let node = node();
     let reply = node.call("history_remove", json!({"channel": "chat:x"})).await;
     assert_eq!(reply, json!({"result": {"copies": 2}}));
-    assert_eq!(node.refused("history_remove", json!({"channel": "plain"})).await.0, 108);
+    assert_eq!(node.call_err("history_remove", json!({"channel": "plain"})).await.0, 108);
 }
 
 #[tokio::test(start_paused = true)]
 async fn history_limits_and_positions_are_mapped() {
     let node = node();
-    for (limit, asked) in [(-1, HISTORY_MAX), (0, 0), (5, 5), (i64::MAX, HISTORY_MAX)] {
+    for (limit, expected) in [(-1, HISTORY_MAX), (0, 0), (5, 5), (i64::MAX, HISTORY_MAX)] {
         node.call("history", json!({"channel": "chat:x", "limit": limit})).await;
-        let Some((_, Ask::Read(Query::History(wanted)))) = node.asked().pop() else {
+        let Some((_, RequestKind::Read(Query::History(query)))) = node.take_requests().pop() else {
             panic!("no history")
         };
-        assert_eq!((wanted.limit, wanted.since), (asked, None));
+        assert_eq!((query.limit, query.since), (expected, None));
     }
     let since = |epoch: &str| json!({"channel": "chat:x", "limit": 1, "reverse": true, "since": {"offset": 3, "epoch": epoch}});
     for epoch in [EPOCH_TEXT, ""] {
         node.call("history", since(epoch)).await;
-        let Some((_, Ask::Read(Query::History(wanted)))) = node.asked().pop() else {
+        let Some((_, RequestKind::Read(Query::History(query)))) = node.take_requests().pop() else {
             panic!("no history")
         };
-        assert_eq!(wanted.since, Some(Position { epoch: EPOCH, offset: 3 }));
-        assert!(wanted.reverse);
+        assert_eq!(query.since, Some(Position { epoch: EPOCH, offset: 3 }));
+        assert!(query.reverse);
     }
-    assert_eq!(node.refused("history", since("foreign")).await.0, 112);
+    assert_eq!(node.call_err("history", since("foreign")).await.0, 112);
 }
 
 #[tokio::test(start_paused = true)]
@@ -382,7 +389,7 @@ async fn info_lists_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn status_and_owner_answer_both_ways() {
+async fn status_and_owner_accept_get_and_post() {
     let node = node();
     let (_, text) = node.get("/api/status").await;
     assert_eq!(
@@ -402,7 +409,7 @@ async fn status_and_owner_answer_both_ways() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_answers_each_command_under_its_name() {
+async fn a_batch_returns_each_result_under_its_method_name() {
     let node = node();
     for parallel in [false, true] {
         let commands = json!([
@@ -422,47 +429,47 @@ async fn a_batch_answers_each_command_under_its_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_of_too_many_commands_is_not_begun() {
+async fn a_batch_with_too_many_commands_runs_none() {
     let node = node();
     let batch = |count| vec![json!({"publish": {"channel": "plain", "data": 1}}); count];
     for parallel in [false, true] {
-        let most = json!({"commands": batch(BATCH_COMMANDS_MAX), "parallel": parallel});
-        let reply = node.call("batch", most).await;
+        let at_limit = json!({"commands": batch(BATCH_COMMANDS_MAX), "parallel": parallel});
+        let reply = node.call("batch", at_limit).await;
         assert_eq!(reply["replies"].as_array().map(Vec::len), Some(BATCH_COMMANDS_MAX));
-        assert_eq!(node.asked().len(), BATCH_COMMANDS_MAX);
-        let more = json!({"commands": batch(BATCH_COMMANDS_MAX + 1), "parallel": parallel});
-        assert_eq!(node.refused("batch", more).await.0, 106);
-        assert!(node.asked().is_empty());
+        assert_eq!(node.take_requests().len(), BATCH_COMMANDS_MAX);
+        let over_limit = json!({"commands": batch(BATCH_COMMANDS_MAX + 1), "parallel": parallel});
+        assert_eq!(node.call_err("batch", over_limit).await.0, 106);
+        assert!(node.take_requests().is_empty());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_door_opens_to_keys_only() {
-    let open = node();
-    let closed = node_with(&Config::default(), Vec::new());
-    let knock = |name: &'static str, value: &'static str| {
+async fn calls_require_a_valid_api_key() {
+    let with_keys = node();
+    let without_keys = node_with(&Config::default(), Vec::new());
+    let with_header = |name: &'static str, value: &'static str| {
         let mut request = Request::post("/api/info").body(Body::empty()).expect("a request");
         request.headers_mut().insert(name, HeaderValue::from_static(value));
         request
     };
     for (node, request, status) in [
-        (&open, knock("x-api-key", KEY), 200),
-        (&open, knock("x-api-key", "fedcba9876543210"), 200),
-        (&open, knock("authorization", "apikey 0123456789abcdef"), 200),
-        (&open, knock("authorization", "Bearer 0123456789abcdef"), 401),
-        (&open, knock("x-api-key", "0123456789abcdeg"), 401),
-        (&open, knock("x-api-key", ""), 401),
-        (&open, knock("x-other", KEY), 401),
-        (&closed, knock("x-api-key", KEY), 401),
-        (&closed, knock("x-api-key", ""), 401),
+        (&with_keys, with_header("x-api-key", KEY), 200),
+        (&with_keys, with_header("x-api-key", "fedcba9876543210"), 200),
+        (&with_keys, with_header("authorization", "apikey 0123456789abcdef"), 200),
+        (&with_keys, with_header("authorization", "Bearer 0123456789abcdef"), 401),
+        (&with_keys, with_header("x-api-key", "0123456789abcdeg"), 401),
+        (&with_keys, with_header("x-api-key", ""), 401),
+        (&with_keys, with_header("x-other", KEY), 401),
+        (&without_keys, with_header("x-api-key", KEY), 401),
+        (&without_keys, with_header("x-api-key", ""), 401),
     ] {
-        let (got, _, body) = node.send(request).await;
-        assert_eq!(got.as_u16(), status, "{body}");
+        let (actual, _, body) = node.send(request).await;
+        assert_eq!(actual.as_u16(), status, "{body}");
         let reply: Value = serde_json::from_str(&body).expect("JSON");
         assert_eq!(reply["error"]["code"] == 101, status == 401);
     }
     let request = Request::get("/api/status").body(Body::empty()).expect("a request");
-    assert_eq!(open.send(request).await.0, StatusCode::UNAUTHORIZED);
+    assert_eq!(with_keys.send(request).await.0, StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test(start_paused = true)]
@@ -472,12 +479,12 @@ async fn bodies_have_limits_and_must_be_json() {
     assert_eq!((status, &reply["error"]["code"]), (StatusCode::BAD_REQUEST, &json!(107)));
     let (status, reply) = node.post("publish", " ".repeat(BODY_BYTES_MAX + 1)).await;
     assert_eq!((status, &reply["error"]["code"]), (StatusCode::PAYLOAD_TOO_LARGE, &json!(106)));
-    assert_eq!(node.refused("no_method", json!({"user": "u"})).await.0, 104);
+    assert_eq!(node.call_err("no_method", json!({"user": "u"})).await.0, 104);
     assert_eq!(node.call("info", json!({})).await["result"]["nodes"][0]["name"], "n1");
 }
 
 #[tokio::test(start_paused = true)]
-async fn readiness_says_why_not() {
+async fn readyz_lists_the_reasons_for_not_being_ready() {
     assert_eq!(
         node().get("/readyz").await,
         (StatusCode::OK, r#"{"ready":true,"reasons":[]}"#.to_owned())
@@ -493,8 +500,8 @@ async fn readiness_says_why_not() {
 async fn calls_are_counted_by_method_and_code() {
     let node = node();
     node.call("info", json!({})).await;
-    node.refused("publish", json!({"channel": "nope:x", "data": 1})).await;
-    node.refused("made-up", json!({})).await;
+    node.call_err("publish", json!({"channel": "nope:x", "data": 1})).await;
+    node.call_err("made-up", json!({})).await;
     let (status, text) = node.get("/metrics").await;
     assert_eq!(status, StatusCode::OK);
     for line in [
@@ -508,7 +515,7 @@ async fn calls_are_counted_by_method_and_code() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_demo_page_is_there_in_development_only() {
+async fn the_demo_page_is_served_only_in_development_mode() {
     let dev = node();
     let (status, page) = dev.get("/demo").await;
     assert_eq!(status, StatusCode::OK);
@@ -522,7 +529,7 @@ async fn the_demo_page_is_there_in_development_only() {
     assert!(!page.contains("https://"), "the page fetches something from elsewhere");
     let nodes: Value = serde_json::from_str(&dev.get("/demo/nodes").await.1).expect("JSON");
     assert_eq!(nodes, json!([{"name": "n1", "url": "http://127.0.0.1:8000", "state": "up"}]));
-    let safe = node_with(&Config::default(), Vec::new());
-    assert_eq!(safe.get("/demo").await.0, StatusCode::NOT_FOUND);
-    assert_eq!(safe.get("/demo/nodes").await.0, StatusCode::NOT_FOUND);
+    let production = node_with(&Config::default(), Vec::new());
+    assert_eq!(production.get("/demo").await.0, StatusCode::NOT_FOUND);
+    assert_eq!(production.get("/demo/nodes").await.0, StatusCode::NOT_FOUND);
 }

@@ -1,20 +1,20 @@
 //! The methods of the server API that revoke the tokens of users. The owner of a user's inbox keeps the revocations.
 use super::Api;
-use super::channels::mismatch;
-use super::connections::{CONNECTION, described, selection};
+use super::channels::unexpected_reply;
+use super::connections::{CONNECTION_FILTER, parse_descriptions, parse_selection};
 use super::error::ApiError;
-use super::fields::Params;
 use super::methods::*;
-use super::owners::Owners;
-use super::results::{ChangeResult, HELD};
-use crate::delivery::event::{Ask, Reply};
-use crate::protocol::peer::{Act, Body, Selection};
-use crate::protocol::user::{Revoked, TOKEN_ID_BYTES_MAX};
+use super::owners::OwnerClient;
+use super::params::Params;
+use super::results::{CHANGE_RESULT, ChangeResult};
+use crate::delivery::event::{Reply, RequestKind};
+use crate::protocol::peer::{ConnectionAction, ConnectionSelector, OperationBody};
+use crate::protocol::user::{TOKEN_ID_BYTES_MAX, TokenRevocation};
 
 /// How long a revocation lasts if the caller doesn't say when the tokens end, in seconds: 30 days.
-const REVOKED_SECONDS: u64 = 30 * DAY_SECONDS;
+const REVOCATION_TTL_SECONDS: u64 = 30 * DAY_SECONDS;
 /// The longest time, in seconds: ten years.
-const REVOKED_SECONDS_MAX: u64 = 10 * 365 * DAY_SECONDS;
+const REVOCATION_TTL_SECONDS_MAX: u64 = 10 * 365 * DAY_SECONDS;
 const DAY_SECONDS: u64 = 24 * 3600;
 /// Tokens are accepted for so long after their end, because clocks differ.
 const LEEWAY_SECONDS: u64 = 30;
@@ -23,44 +23,56 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "revoke_token",
         right: Manage,
-        does: "Blocks one token of a user. `uid`, `client` or `session` names it.",
-        takes: &[OF_USER, CONNECTION, &[may("uid", Text, "The `jti` of the token.")], EXPIRE_AT],
-        gives: HELD,
+        summary: "Blocks one token of a user. `uid`, `client` or `session` names it.",
+        params: &[
+            USER_PARAM,
+            CONNECTION_FILTER,
+            &[optional("uid", Text, "The `jti` of the token.")],
+            EXPIRE_AT,
+        ],
+        result: CHANGE_RESULT,
         run: run!(revoke_token),
     },
     ApiMethod {
         name: "invalidate_user_tokens",
         right: Manage,
-        does: "Blocks all earlier tokens of a user.",
-        takes: &[
-            OF_USER,
-            &[may("issued_before", Count, "Only older ones, in seconds of the Unix epoch.")],
+        summary: "Blocks all earlier tokens of a user.",
+        params: &[
+            USER_PARAM,
+            &[optional(
+                "issued_before",
+                Unsigned,
+                "Only older ones, in seconds of the Unix epoch.",
+            )],
             EXPIRE_AT,
         ],
-        gives: HELD,
+        result: CHANGE_RESULT,
         run: run!(invalidate_user_tokens),
     },
 ];
-const EXPIRE_AT: &[FieldSpec] =
-    &[may("expire_at", Count, "When the last of the tokens ends, in seconds of the Unix epoch.")];
+const EXPIRE_AT: &[FieldSpec] = &[optional(
+    "expire_at",
+    Unsigned,
+    "When the last of the tokens ends, in seconds of the Unix epoch.",
+)];
 
 impl Api {
     async fn revoke_token(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
-        let (of, id) = (selection(&mut fields)?, fields.optional::<String>("uid")?);
-        if id.is_some() == (of != Selection::default()) {
+        let (selection, id) = (parse_selection(&mut fields)?, fields.optional::<String>("uid")?);
+        if id.is_some() == (selection != ConnectionSelector::default()) {
             let text = "one of `uid`, `client` and `session` must name the token";
             return Err(ApiError::BadRequest(text.to_owned()));
         }
         let user: String = fields.required("user").map_err(|error| match error {
-            ApiError::BadRequest(why) => ApiError::BadRequest(format!(
-                "{why}: the `sub` of the token, which says where it is kept"
+            ApiError::BadRequest(reason) => ApiError::BadRequest(format!(
+                "{reason}: the `sub` of the token, which says where it is kept"
             )),
             error => error,
         })?;
         let expire_at = fields.optional("expire_at")?;
-        let (id, ends) = match id {
+        let (id, token_expiry) = match id {
             Some(id) => (id, None),
-            None => self.owners.token_of(&user, of).await?,
+            None => self.owners.connection_token(&user, selection).await?,
         };
         if id.len() > TOKEN_ID_BYTES_MAX {
             let length = id.len();
@@ -69,14 +81,14 @@ impl Api {
                  `invalidate_user_tokens`"
             )));
         }
-        self.revoke(&user, Revoked::Token(id.into()), expire_at.or(ends)).await
+        self.revoke(&user, TokenRevocation::Token(id.into()), expire_at.or(token_expiry)).await
     }
 
     async fn invalidate_user_tokens(
         &self,
         mut fields: Params<'_>,
     ) -> Result<ChangeResult, ApiError> {
-        fields.unserved(&["channel"])?;
+        fields.reject_unsupported(&["channel"])?;
         let user: String = fields.required("user")?;
         let issued_before: Option<u64> = fields.optional("issued_before")?;
         let expire_at = fields.optional("expire_at")?;
@@ -88,44 +100,50 @@ impl Api {
                         seconds of the Unix epoch";
             return Err(ApiError::BadRequest(text.to_owned()));
         }
-        self.revoke(&user, Revoked::MadeBefore(before), expire_at).await
+        self.revoke(&user, TokenRevocation::IssuedBefore(before), expire_at).await
     }
 
     /// Revokes tokens until `expire_at`, and waits until the user's connections have followed.
     async fn revoke(
         &self,
         user: &str,
-        revoked: Revoked,
+        revoked: TokenRevocation,
         expire_at: Option<u64>,
     ) -> Result<ChangeResult, ApiError> {
         let now = self.unix_seconds();
-        let expire_at = expire_at.unwrap_or(now + REVOKED_SECONDS);
-        let Some(left) = expire_at.checked_sub(now) else {
+        let expire_at = expire_at.unwrap_or(now + REVOCATION_TTL_SECONDS);
+        let Some(remaining) = expire_at.checked_sub(now) else {
             let text = "`expire_at` is over, so the tokens have ended by themselves";
             return Err(ApiError::BadRequest(text.to_owned()));
         };
-        let ttl_ms = (left.min(REVOKED_SECONDS_MAX) + LEEWAY_SECONDS) * 1000;
+        let ttl_ms = (remaining.min(REVOCATION_TTL_SECONDS_MAX) + LEEWAY_SECONDS) * 1000;
         let (inbox, options) = self.owners.inbox(user)?;
-        let ask = Ask::Operation(Body::User(revoked.into_change(ttl_ms)));
-        let copies = match self.owners.asker.ask(inbox.clone(), options.options(), ask).await {
-            Ok(Reply::Changed { copies }) => copies,
-            Ok(reply) => return Err(mismatch(&reply)),
-            Err(error) => return Err(error),
-        };
-        self.owners.until_heeded(user, inbox).await?;
+        let kind = RequestKind::Operation(OperationBody::User(revoked.into_change(ttl_ms)));
+        let copies =
+            match self.owners.requester.request(inbox.clone(), options.options(), kind).await {
+                Ok(Reply::Changed { copies }) => copies,
+                Ok(reply) => return Err(unexpected_reply(&reply)),
+                Err(error) => return Err(error),
+            };
+        self.owners.wait_until_applied(user, inbox).await?;
         Ok(ChangeResult { copies: Some(copies) })
     }
 
     pub(super) fn unix_seconds(&self) -> u64 {
-        (self.wall)().as_secs()
+        (self.wall_clock)().as_secs()
     }
 }
 
-impl Owners {
+impl OwnerClient {
     /// The id and the end of the token that a connection uses.
-    async fn token_of(&self, user: &str, of: Selection) -> Result<(String, Option<u64>), ApiError> {
-        let found = self.order(user, of, Act::Describe).await?;
-        let Some(connection) = described(&found).next() else {
+    async fn connection_token(
+        &self,
+        user: &str,
+        selection: ConnectionSelector,
+    ) -> Result<(String, Option<u64>), ApiError> {
+        let descriptions =
+            self.control_connections(user, selection, ConnectionAction::Describe).await?;
+        let Some(connection) = parse_descriptions(&descriptions).next() else {
             let text = "the user has no such connection: name the token by its `uid`";
             return Err(ApiError::BadRequest(text.to_owned()));
         };

@@ -6,16 +6,16 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::Api;
-use super::call::{raw, some_at_once};
-use super::channels::{Publishing, mismatch};
-use super::content::{PublishFields, for_clients};
+use super::call::{run_buffered, to_raw};
+use super::channels::{KeyedMessage, unexpected_reply};
+use super::content::{PublishFields, client_payload};
 use super::error::{ApiError, ErrorBody};
-use super::fields::{Params, missing};
 use super::methods::*;
-use super::owners::Owners;
-use super::results::{AttributesResult, ChangeResult, HELD, PublishResult};
+use super::owners::OwnerClient;
+use super::params::{Params, missing_field};
+use super::results::{AttributesResult, CHANGE_RESULT, ChangeResult, PublishResult};
 use crate::protocol::codes::ErrorCode;
-use crate::protocol::peer::{Act, Answer, Query, Selection};
+use crate::protocol::peer::{ConnectionAction, ConnectionSelector, Query, Response};
 use crate::protocol::user::{UserChange, UserState};
 
 /// Users in one call.
@@ -25,68 +25,69 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "send",
         right: Publish,
-        does: "Publishes to the inboxes of users.",
-        takes: &[OF_USERS, &[need("data", Json, "What they get.")]],
-        gives: &[need("users", Map(&OrError(SENT)), "By the id of the user.")],
+        summary: "Publishes to the inboxes of users.",
+        params: &[USERS_PARAM, &[required("data", Json, "What they get.")]],
+        result: &[required("users", Map(&OrError(SEND_OUTCOME)), "By the id of the user.")],
         run: run!(send),
     },
     ApiMethod {
         name: "online",
         right: Read,
-        does: "Says which users are connected.",
-        takes: &[OF_USERS],
-        gives: &[need("users", Map(&Object(STATUS_OF_MANY)), "By the id of the user.")],
+        summary: "Says which users are connected.",
+        params: &[USERS_PARAM],
+        result: &[required("users", Map(&Object(STATUS_OR_ERROR)), "By the id of the user.")],
         run: run!(owners.online),
     },
     ApiMethod {
         name: "user_status",
         right: Read,
-        does: "Says whether a user is connected.",
-        takes: &[OF_USER],
-        gives: STATUS,
+        summary: "Says whether a user is connected.",
+        params: &[USER_PARAM],
+        result: STATUS,
         run: run!(owners.user_status),
     },
     ApiMethod {
         name: "session_get",
         right: Read,
-        does: "Reads the attributes of a user.",
-        takes: &[OF_USER, &[may("key", Text, "Only this one.")]],
-        gives: &[need("attributes", Map(&Json), "By their names.")],
+        summary: "Reads the attributes of a user.",
+        params: &[USER_PARAM, &[optional("key", Text, "Only this one.")]],
+        result: &[required("attributes", Map(&Json), "By their names.")],
         run: run!(owners.session_get),
     },
     ApiMethod {
         name: "session_set",
         right: Manage,
-        does: "Sets an attribute of a user.",
-        takes: &[OF_USER, ATTRIBUTE, &[need("value", Json, "Its value.")]],
-        gives: HELD,
+        summary: "Sets an attribute of a user.",
+        params: &[USER_PARAM, ATTRIBUTE, &[required("value", Json, "Its value.")]],
+        result: CHANGE_RESULT,
         run: run!(owners.session_set),
     },
     ApiMethod {
         name: "session_delete",
         right: Manage,
-        does: "Removes an attribute of a user.",
-        takes: &[OF_USER, ATTRIBUTE],
-        gives: HELD,
+        summary: "Removes an attribute of a user.",
+        params: &[USER_PARAM, ATTRIBUTE],
+        result: CHANGE_RESULT,
         run: run!(owners.session_delete),
     },
 ];
-const OF_USERS: &[FieldSpec] = &[need("users", List(&USER, USERS_MAX), "The ids of the users.")];
-const ATTRIBUTE: &[FieldSpec] = &[need("key", Text, "The name of the attribute.")];
+const USERS_PARAM: &[FieldSpec] =
+    &[required("users", List(&USER, USERS_MAX), "The ids of the users.")];
+const ATTRIBUTE: &[FieldSpec] = &[required("key", Text, "The name of the attribute.")];
 const STATUS: &[FieldSpec] = &[
-    need("online", Flag, "Whether the user is connected."),
-    may("last_seen_ms_ago", Count, "How long ago the user left, in milliseconds."),
+    required("online", Bool, "Whether the user is connected."),
+    optional("last_seen_ms_ago", Unsigned, "How long ago the user left, in milliseconds."),
 ];
-const STATUS_OF_MANY: &[FieldSpec] = &[
-    may("online", Flag, "Whether the user is connected."),
-    may("last_seen_ms_ago", Count, "How long ago the user left, in milliseconds."),
-    may("error", Json, "Why nobody knows now."),
+const STATUS_OR_ERROR: &[FieldSpec] = &[
+    optional("online", Bool, "Whether the user is connected."),
+    optional("last_seen_ms_ago", Unsigned, "How long ago the user left, in milliseconds."),
+    optional("error", Json, "Why nobody knows now."),
 ];
-const SENT: &[FieldSpec] = &[
-    may("offset", Count, "The place in the inbox."),
-    may("epoch", Text, "The epoch of the offset."),
-    may("copies", Count, "The number of nodes that hold it."),
-    may("devices", Count, "The number of connections that get it at once."),
+const SEND_OUTCOME: &[FieldSpec] = &[
+    optional("offset", Unsigned, "The place in the inbox."),
+    optional("epoch", Text, "The epoch of the offset."),
+    optional("copies", Unsigned, "The number of nodes that hold it."),
+    optional("devices", Unsigned, "The number of connections that get it at once."),
 ];
 
 /// Result of `online`.
@@ -104,12 +105,12 @@ struct UserError {
 /// Result of `send`, by user.
 #[derive(Serialize)]
 pub(super) struct SendResult {
-    users: BTreeMap<String, SentTo>,
+    users: BTreeMap<String, SendOutcome>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum SentTo {
+enum SendOutcome {
     Taken {
         #[serde(flatten)]
         place: PublishResult,
@@ -121,20 +122,20 @@ enum SentTo {
 
 impl Api {
     async fn send(&self, fields: Params<'_>) -> Result<SendResult, ApiError> {
-        let (users, content) = addressed(fields)?;
-        let mut message = content.into_message(self.message_bytes_max, self.wall)?;
-        let span = self.trace(&format!("#{}", users[0]), &mut message.0);
-        let each = users.into_iter().map(|user| {
+        let (users, content) = parse_send_params(fields)?;
+        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let span = self.start_span(&format!("#{}", users[0]), &mut message.0);
+        let futures = users.into_iter().map(|user| {
             let message = message.clone();
             async move {
-                let sent = match self.send_to(&user, message).await {
-                    Ok((place, devices)) => SentTo::Taken { place, devices },
-                    Err(error) => SentTo::Failed(UserError { error: error.body() }),
+                let outcome = match self.send_to(&user, message).await {
+                    Ok((published, devices)) => SendOutcome::Taken { place: published, devices },
+                    Err(error) => SendOutcome::Failed(UserError { error: error.body() }),
                 };
-                (user, sent)
+                (user, outcome)
             }
         });
-        let users = some_at_once(each).await.into_iter().collect();
+        let users = run_buffered(futures).await.into_iter().collect();
         span.into_iter().for_each(|span| span.end(false));
         Ok(SendResult { users })
     }
@@ -144,87 +145,90 @@ impl Api {
     async fn send_to(
         &self,
         user: &str,
-        message: Publishing,
+        message: KeyedMessage,
     ) -> Result<(PublishResult, Option<usize>), ApiError> {
         let (inbox, _) = self.owners.inbox(user)?;
-        let place = self.publish_to(inbox.as_str(), false, message).await?;
-        let devices = self.owners.order(user, Selection::default(), Act::Count).await;
-        Ok((place, devices.ok().map(|devices| devices.len())))
+        let published = self.publish_to(inbox.as_str(), false, message).await?;
+        let devices = self
+            .owners
+            .control_connections(user, ConnectionSelector::default(), ConnectionAction::Count)
+            .await;
+        Ok((published, devices.ok().map(|devices| devices.len())))
     }
 }
 
-impl Owners {
+impl OwnerClient {
     async fn online(&self, mut fields: Params<'_>) -> Result<OnlineResult, ApiError> {
         let users: Vec<String> = fields.required("users")?;
-        fields.no_others()?;
-        few(&users)?;
-        let each = users.into_iter().map(|user| async move {
+        fields.reject_unknown()?;
+        check_user_count(&users)?;
+        let futures = users.into_iter().map(|user| async move {
             let status = self.status_of(&user).await;
-            (user, status.unwrap_or_else(|error| raw(&UserError { error: error.body() })))
+            (user, status.unwrap_or_else(|error| to_raw(&UserError { error: error.body() })))
         });
-        Ok(OnlineResult { users: some_at_once(each).await.into_iter().collect() })
+        Ok(OnlineResult { users: run_buffered(futures).await.into_iter().collect() })
     }
 
     async fn user_status(&self, mut fields: Params<'_>) -> Result<Box<RawValue>, ApiError> {
         let user: String = fields.required("user")?;
-        fields.no_others()?;
+        fields.reject_unknown()?;
         self.status_of(&user).await
     }
 
     async fn session_set(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
         let (user, key): (String, String) = (fields.required("user")?, fields.required("key")?);
-        let value = fields.payload("value").ok_or_else(|| missing("value"))?;
-        fields.no_others()?;
-        let value = for_clients("value", value)?;
+        let value = fields.payload("value").ok_or_else(|| missing_field("value"))?;
+        fields.reject_unknown()?;
+        let value = client_payload("value", value)?;
         self.change_user(&user, UserChange::Set { key: key.into(), value }).await
     }
 
     async fn session_delete(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
         let (user, key): (String, String) = (fields.required("user")?, fields.required("key")?);
-        fields.no_others()?;
+        fields.reject_unknown()?;
         self.change_user(&user, UserChange::Delete { key: key.into() }).await
     }
 
     async fn session_get(&self, mut fields: Params<'_>) -> Result<AttributesResult, ApiError> {
         let user: String = fields.required("user")?;
         let key: Option<String> = fields.optional("key")?;
-        fields.no_others()?;
+        fields.reject_unknown()?;
         let (inbox, options) = self.inbox(&user)?;
         let query = Query::Attributes(key.map(Into::into));
         match &*self.read(inbox, options.options(), query).await? {
-            Answer::Attributes(attributes) => Ok(attributes.as_slice().into()),
-            answer => Err(mismatch(answer)),
+            Response::Attributes(attributes) => Ok(attributes.as_slice().into()),
+            response => Err(unexpected_reply(response)),
         }
     }
 
     pub(super) async fn status_of(&self, user: &str) -> Result<Box<RawValue>, ApiError> {
         let (inbox, _) = self.inbox(user)?;
         let options = self.channels.status.options();
-        match &*self.read(inbox.status_of_inbox(), options, Query::User).await? {
+        match &*self.read(inbox.to_status_channel(), options, Query::User).await? {
             // The same JSON that clients get when they watch this user's status.
-            Answer::User(UserState::Status(status)) => RawValue::from_string(status.to_json())
+            Response::User(UserState::Status(status)) => RawValue::from_string(status.to_json())
                 .map_err(|_| ApiError::Refused(ErrorCode::Internal)),
-            answer => Err(mismatch(answer)),
+            response => Err(unexpected_reply(response)),
         }
     }
 }
 
 /// The users of `send`, and what they get.
-pub(super) fn addressed(
+pub(super) fn parse_send_params(
     mut fields: Params<'_>,
 ) -> Result<(Vec<String>, PublishFields<'_>), ApiError> {
     let users: Vec<String> = fields.required("users")?;
-    let data = fields.payload("data").ok_or_else(|| missing("data"))?;
-    fields.no_others()?;
-    few(&users)?;
-    Ok((users, PublishFields::of(data)))
+    let data = fields.payload("data").ok_or_else(|| missing_field("data"))?;
+    fields.reject_unknown()?;
+    check_user_count(&users)?;
+    Ok((users, PublishFields::from_data(data)))
 }
 
-fn few(users: &[String]) -> Result<(), ApiError> {
+fn check_user_count(users: &[String]) -> Result<(), ApiError> {
     match users.len() {
         0 => Err(ApiError::BadRequest("`users` is empty".to_owned())),
-        given if given > USERS_MAX => {
-            Err(ApiError::LimitExceeded(format!("{given} users; at most {USERS_MAX} are allowed")))
+        count if count > USERS_MAX => {
+            Err(ApiError::LimitExceeded(format!("{count} users; at most {USERS_MAX} are allowed")))
         }
         _ => Ok(()),
     }

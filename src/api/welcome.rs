@@ -9,7 +9,7 @@ use crate::config::Config;
 
 /// `/`.
 pub(super) async fn page(State(api): State<Arc<Api>>) -> String {
-    api.welcome.clone()
+    api.welcome_text.clone()
 }
 
 /// The text of the page.

@@ -3,7 +3,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::memory::Memory;
+use crate::memory::MemoryBudget;
 
 /// Longest name or pattern in bytes. Every node keeps the names of all subscriptions.
 pub const NAME_BYTES_MAX: usize = 64 << 10;
@@ -12,7 +12,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 11 << 20;
 /// Most different patterns of one space in the cluster. Each message is compared with all of them.
 pub(super) const PATTERNS_MAX: usize = 100_000;
 /// A message begins with its space, and the length of its name in four bytes.
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 /// Whether a pattern fits a name. It runs under the lock of the bus, so its time must be bounded.
 pub type PatternMatcher = fn(pattern: &[u8], name: &[u8]) -> bool;
@@ -75,10 +75,10 @@ impl<'a> BusTopic<'a> {
 pub enum BusError {
     /// The name has so many bytes.
     #[error("the name has {0} bytes, and may have {NAME_BYTES_MAX}")]
-    LongName(usize),
+    NameTooLong(usize),
     /// The payload has so many bytes.
     #[error("the message has {0} bytes, and may have {PAYLOAD_BYTES_MAX}")]
-    LongPayload(usize),
+    PayloadTooLarge(usize),
     /// There is no room for a subscription.
     #[error(
         "the node has no memory for another subscription (memory_max), or the cluster has {PATTERNS_MAX} patterns"
@@ -97,21 +97,21 @@ impl BusMessage {
         space: BusSpace,
         name: &[u8],
         payload: &[u8],
-        memory: &Memory,
+        memory: &MemoryBudget,
     ) -> Result<Self, BusError> {
         if name.len() > NAME_BYTES_MAX {
-            return Err(BusError::LongName(name.len()));
+            return Err(BusError::NameTooLong(name.len()));
         }
         if payload.len() > PAYLOAD_BYTES_MAX {
-            return Err(BusError::LongPayload(payload.len()));
+            return Err(BusError::PayloadTooLarge(payload.len()));
         }
         let length = (name.len() as u32).to_be_bytes();
-        Ok(Self(memory.counted([&[space as u8][..], &length, name, payload].concat())))
+        Ok(Self(memory.track_unsent([&[space as u8][..], &length, name, payload].concat())))
     }
 
     /// Lets a message of another node count in `memory`.
-    pub(super) fn counted(self, memory: &Memory) -> Self {
-        Self(memory.counted(self.0.into()))
+    pub(super) fn tracked(self, memory: &MemoryBudget) -> Self {
+        Self(memory.track_unsent(self.0.into()))
     }
 
     /// Its space.
@@ -121,7 +121,7 @@ impl BusMessage {
 
     /// Its name.
     pub fn name(&self) -> &[u8] {
-        &self.0[HEAD_BYTES..self.name_end()]
+        &self.0[HEADER_BYTES..self.name_end()]
     }
 
     /// Its payload.
@@ -135,13 +135,13 @@ impl BusMessage {
     }
 
     /// The bytes that it takes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         self.0.len()
     }
 
     fn name_end(&self) -> usize {
         let length = u32::from_be_bytes([self.0[1], self.0[2], self.0[3], self.0[4]]);
-        HEAD_BYTES.saturating_add(length as usize)
+        HEADER_BYTES.saturating_add(length as usize)
     }
 }
 
@@ -149,11 +149,11 @@ impl TryFrom<Bytes> for BusMessage {
     type Error = &'static str;
 
     fn try_from(bytes: Bytes) -> Result<Self, Self::Error> {
-        if bytes.len() < HEAD_BYTES || usize::from(bytes[0]) >= BusSpace::ALL.len() {
+        if bytes.len() < HEADER_BYTES || usize::from(bytes[0]) >= BusSpace::ALL.len() {
             return Err("a message must begin with a known space and the length of its name");
         }
         let message = Self(bytes);
-        match message.name_end() <= message.bytes() {
+        match message.name_end() <= message.size_bytes() {
             true => Ok(message),
             false => Err("a message is shorter than its name"),
         }

@@ -15,15 +15,15 @@ pub struct BusMetrics(pub Bus);
 impl Collector for BusMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let state = self.0.state();
-        let (figures, delivered, cut_off) =
-            (state.board.figures(), state.inboxes.delivered, state.inboxes.cut_off);
-        let unshared = state.desk.as_ref().map_or(0, |desk| desk.unshared);
+        let (stats, delivered, disconnected) =
+            (state.router.stats(), state.queues.delivered, state.queues.disconnected);
+        let unshared = state.bridge.as_ref().map_or(0, |bridge| bridge.unshared);
         drop(state);
         let counters = [
             (
                 "orbweb_bus_published",
                 "messages that processes have published at this node",
-                figures.published,
+                stats.published,
             ),
             (
                 "orbweb_bus_delivered",
@@ -33,12 +33,12 @@ impl Collector for BusMetrics {
             (
                 "orbweb_bus_cut_off",
                 "subscribed processes that were cut off, because they would have missed messages",
-                cut_off,
+                disconnected,
             ),
             (
                 "orbweb_bus_given_up",
                 "how often this node dropped the messages for a node that was stuck or missing",
-                figures.given_up,
+                stats.backlog_drops,
             ),
             (
                 "orbweb_bus_unshared",
@@ -59,12 +59,12 @@ impl Collector for BusMetrics {
             (
                 "orbweb_bus_subscriptions",
                 "subscriptions of processes at this node",
-                figures.subscriptions,
+                stats.subscriptions,
             ),
             (
                 "orbweb_bus_waiting_bytes",
                 "messages of processes that other nodes haven't confirmed",
-                figures.waiting_bytes,
+                stats.unacked_bytes,
             ),
         ];
         for (name, help, value) in gauges {

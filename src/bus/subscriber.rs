@@ -6,99 +6,99 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::inbox::BusInbox;
-use super::switchboard::SubscriberKey;
-use super::{Bus, BusDelivery, BusError, BusSpace, BusTopic, CutOff, TopicKind};
+use super::queue::SubscriberQueue;
+use super::router::SubscriberKey;
+use super::{Bus, BusDelivery, BusError, BusSpace, BusTopic, DisconnectReason, TopicKind};
 
 /// See the module. Dropping it ends its subscriptions.
 pub struct BusSubscriber {
     bus: Bus,
     key: SubscriberKey,
-    inbox: Arc<BusInbox>,
+    queue: Arc<SubscriberQueue>,
     /// By space and kind.
     topics: [[BTreeSet<Bytes>; TopicKind::ALL.len()]; BusSpace::ALL.len()],
 }
 
 impl BusSubscriber {
     pub(super) fn new(bus: Bus) -> Self {
-        let (key, inbox) = bus.state().inboxes.open();
-        Self { bus, key, inbox, topics: Default::default() }
+        let (key, queue) = bus.state().queues.open();
+        Self { bus, key, queue, topics: Default::default() }
     }
 
     /// Begins to queue the messages of a topic, and returns whether it is new. Other nodes know of it after
-    /// [`Bus::settle`].
+    /// [`Bus::sync`].
     pub fn subscribe(&mut self, topic: BusTopic<'_>) -> Result<bool, BusError> {
-        if self.has(topic) {
+        if self.is_subscribed(topic) {
             return Ok(false);
         }
-        let name = self.bus.change(|state| {
-            state.note_subscribers(topic);
-            state.board.subscribe(self.key, topic, Instant::now())
+        let name = self.bus.update(|state| {
+            state.mark_subscribers_changed(topic);
+            state.router.subscribe(self.key, topic, Instant::now())
         })?;
         Ok(self.topics[topic.space as usize][topic.kind as usize].insert(name))
     }
 
     /// Ends a subscription, and returns whether there was one. Messages that are queued stay.
     pub fn unsubscribe(&mut self, topic: BusTopic<'_>) -> bool {
-        let had = self.topics[topic.space as usize][topic.kind as usize].remove(topic.name);
-        if had {
-            self.bus.change(|state| {
-                state.note_subscribers(topic);
-                state.board.unsubscribe(self.key, topic);
+        let existed = self.topics[topic.space as usize][topic.kind as usize].remove(topic.name);
+        if existed {
+            self.bus.update(|state| {
+                state.mark_subscribers_changed(topic);
+                state.router.unsubscribe(self.key, topic);
             });
         }
-        had
+        existed
     }
 
     /// Whether it has subscribed to a topic.
-    pub fn has(&self, topic: BusTopic<'_>) -> bool {
-        self.set(topic.space, topic.kind).contains(topic.name)
+    pub fn is_subscribed(&self, topic: BusTopic<'_>) -> bool {
+        self.topic_set(topic.space, topic.kind).contains(topic.name)
     }
 
     /// How many names or patterns it has subscribed to.
     pub fn count(&self, space: BusSpace, kind: TopicKind) -> usize {
-        self.set(space, kind).len()
+        self.topic_set(space, kind).len()
     }
 
     /// These names or patterns, in order.
     pub fn topics(&self, space: BusSpace, kind: TopicKind) -> Vec<Bytes> {
-        self.set(space, kind).iter().cloned().collect()
+        self.topic_set(space, kind).iter().cloned().collect()
     }
 
-    /// Waits until [`Self::take`] has a message or an error. Cancel-safe.
+    /// Waits until [`Self::recv_batch`] has a message or an error. Cancel-safe.
     pub async fn ready(&self) {
-        self.inbox.ready().await;
+        self.queue.ready().await;
     }
 
     /// Appends about 256 KiB of the messages that wait, in their order, and at least one if any waits. A door takes no
     /// more while its socket is full, because the queue here is the one that is bounded and counted.
-    pub fn take(&self, into: &mut Vec<BusDelivery>) -> Result<(), CutOff> {
-        self.inbox.take(into)
+    pub fn recv_batch(&self, out: &mut Vec<BusDelivery>) -> Result<(), DisconnectReason> {
+        self.queue.recv_batch(out)
     }
 
     /// Waits until the subscriber is cut off. Cancel-safe.
-    pub async fn cut_off(&self) -> CutOff {
-        self.inbox.cut_off().await
+    pub async fn disconnected(&self) -> DisconnectReason {
+        self.queue.disconnected().await
     }
 
-    fn set(&self, space: BusSpace, kind: TopicKind) -> &BTreeSet<Bytes> {
+    fn topic_set(&self, space: BusSpace, kind: TopicKind) -> &BTreeSet<Bytes> {
         &self.topics[space as usize][kind as usize]
     }
 }
 
 impl Drop for BusSubscriber {
     fn drop(&mut self) {
-        self.bus.change(|state| {
+        self.bus.update(|state| {
             for space in BusSpace::ALL {
                 for kind in TopicKind::ALL {
-                    for name in self.set(space, kind) {
+                    for name in self.topic_set(space, kind) {
                         let topic = BusTopic { space, kind, name };
-                        state.note_subscribers(topic);
-                        state.board.unsubscribe(self.key, topic);
+                        state.mark_subscribers_changed(topic);
+                        state.router.unsubscribe(self.key, topic);
                     }
                 }
             }
-            state.inboxes.close(self.key);
+            state.queues.close(self.key);
         });
     }
 }

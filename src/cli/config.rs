@@ -1,9 +1,9 @@
 //! `orbweb config`: write a new file, make one from that of Centrifugo, check one, or show what is in effect.
 pub(super) mod check;
 pub(super) mod credentials;
+mod dry_run;
 mod import;
 mod new;
-mod trial;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -12,9 +12,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use super::flags::ServeFlags;
-use crate::cli::Exit;
-use crate::config::Surroundings;
-use crate::plain::Plain;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
+use crate::sanitize::SanitizingWriter;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum ConfigCommand {
@@ -42,15 +42,19 @@ pub(super) enum ConfigCommand {
     Show(Box<ServeFlags>),
 }
 
-pub(super) fn config(command: &ConfigCommand, around: &Surroundings, out: &mut dyn Write) -> Exit {
+pub(super) fn config(
+    command: &ConfigCommand,
+    env: &ProcessEnv,
+    out: &mut dyn Write,
+) -> CommandResult {
     match command {
         ConfigCommand::New { file } => new::new(file.as_deref(), out)?,
         ConfigCommand::Import { from, file } => {
-            let err = &mut Plain::new(io::stderr());
-            return import::import(from, file.as_deref(), around, out, err);
+            let err = &mut SanitizingWriter::new(io::stderr());
+            return import::import(from, file.as_deref(), env, out, err);
         }
-        ConfigCommand::Check { file, flags } => check::check(file.as_deref(), flags, around, out)?,
-        ConfigCommand::Show(flags) => write!(out, "{}", flags.load(around)?.to_toml())?,
+        ConfigCommand::Check { file, flags } => check::check(file.as_deref(), flags, env, out)?,
+        ConfigCommand::Show(flags) => write!(out, "{}", flags.load(env)?.to_toml())?,
     }
     Ok(ExitCode::SUCCESS)
 }

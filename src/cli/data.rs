@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::cli::Exit;
+use crate::cli::CommandResult;
 use crate::data_dir::inspect::describe;
 
 #[derive(Subcommand, Debug)]
@@ -17,8 +17,8 @@ pub(super) enum DataCommand {
     },
 }
 
-pub(super) fn data(command: &DataCommand, out: &mut dyn Write) -> Exit {
-    let DataCommand::Inspect { folder } = command;
-    write!(out, "{}", describe(folder)?)?;
+pub(super) fn data(command: &DataCommand, out: &mut dyn Write) -> CommandResult {
+    let DataCommand::Inspect { folder: dir } = command;
+    write!(out, "{}", describe(dir)?)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::config::layers::Flag;
-use crate::config::{Config, ConfigError, Layers, Problem, Surroundings};
-use crate::plain::Plain;
+use crate::config::{Config, ConfigError, Layers, Problem, ProcessEnv};
+use crate::sanitize::SanitizingWriter;
 
 /// Where the configuration file is.
 #[derive(Args, Debug, Clone, Default)]
@@ -18,17 +18,17 @@ pub(super) struct ConfigFlag {
 
 impl ConfigFlag {
     /// The configuration without further flags. It has no secrets that are in files.
-    pub(super) fn settings(&self, around: &Surroundings) -> anyhow::Result<Config> {
+    pub(super) fn load_without_secrets(&self, env: &ProcessEnv) -> anyhow::Result<Config> {
         let layers = Layers { file: self.config.clone(), flags: Vec::new() };
-        Ok(Config::load(&layers, around)?)
+        Ok(Config::load(&layers, env)?)
     }
 
     /// The same with the keys of the server API, for commands that ask a node. If the file with the keys
     /// can't be read, it says so and goes on: some questions need no key.
-    pub(super) fn load(&self, around: &Surroundings) -> anyhow::Result<Config> {
-        let mut config = self.settings(around)?;
+    pub(super) fn load(&self, env: &ProcessEnv) -> anyhow::Result<Config> {
+        let mut config = self.load_without_secrets(env)?;
         if let Err(problem) = config.read_api_keys() {
-            writeln!(Plain::new(io::stderr()), "orbweb: {problem}")?;
+            writeln!(SanitizingWriter::new(io::stderr()), "orbweb: {problem}")?;
         }
         Ok(config)
     }
@@ -100,20 +100,20 @@ pub(super) struct ServeFlags {
 
 impl ServeFlags {
     /// The configuration with these flags on top.
-    pub(super) fn load(&self, around: &Surroundings) -> anyhow::Result<Config> {
-        let layers = Layers { file: self.file.config.clone(), flags: self.given()? };
-        Ok(Config::load(&layers, around)?)
+    pub(super) fn load(&self, env: &ProcessEnv) -> anyhow::Result<Config> {
+        let layers = Layers { file: self.file.config.clone(), flags: self.overrides()? };
+        Ok(Config::load(&layers, env)?)
     }
 
     /// The flags that were given, as values of keys.
-    fn given(&self) -> anyhow::Result<Vec<Flag>> {
-        let mut given = Vec::new();
+    fn overrides(&self) -> anyhow::Result<Vec<Flag>> {
+        let mut flags = Vec::new();
         for assignment in &self.set {
             let (key, value) = assignment.split_once('=').ok_or_else(|| {
-                let wrong = format!("--set {assignment:?} is not of the form KEY=VALUE");
-                ConfigError::Invalid(vec![Problem::Conflict(wrong)])
+                let message = format!("--set {assignment:?} is not of the form KEY=VALUE");
+                ConfigError::Invalid(vec![Problem::Conflict(message)])
             })?;
-            given.push(flag(key, "--set", value));
+            flags.push(flag(key, "--set", value));
         }
         for (key, name, value) in [
             ("name", "--name", &self.name),
@@ -131,12 +131,12 @@ impl ServeFlags {
             ("log.level", "--log-level", &self.log_level),
             ("log.format", "--log-format", &self.log_format),
         ] {
-            given.extend(value.as_ref().map(|value| flag(key, name, value)));
+            flags.extend(value.as_ref().map(|value| flag(key, name, value)));
         }
-        given.extend(self.join.iter().map(|seed| flag("join", "--join", seed)));
-        given.extend(self.dev.then(|| flag("dev", "--dev", "true")));
-        given.extend(self.dev_anywhere.then(|| flag("dev_anywhere", "--dev-anywhere", "true")));
-        Ok(given)
+        flags.extend(self.join.iter().map(|seed| flag("join", "--join", seed)));
+        flags.extend(self.dev.then(|| flag("dev", "--dev", "true")));
+        flags.extend(self.dev_anywhere.then(|| flag("dev_anywhere", "--dev-anywhere", "true")));
+        Ok(flags)
     }
 }
 

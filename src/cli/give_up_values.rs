@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use super::cluster_faults::slots;
+use super::cluster_problems::format_slots;
 use super::target::TargetFlags;
-use crate::api::GivenUpValues;
-use crate::cli::Exit;
-use crate::config::Surroundings;
+use crate::api::GiveUpValuesResult;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct GiveUpFlags {
@@ -20,13 +20,14 @@ pub(super) struct GiveUpFlags {
 
 pub(super) fn give_up_values(
     flags: &GiveUpFlags,
-    around: &Surroundings,
+    env: &ProcessEnv,
     out: &mut dyn Write,
-) -> Exit {
-    let given_up: GivenUpValues =
-        flags.target.target(around)?.call("give_up_values", &json!({}))?;
-    let (waiting, abandoned) = (slots(given_up.slots.waiting), slots(given_up.slots.abandoned));
-    let names = given_up.slots.names();
+) -> CommandResult {
+    let given_up: GiveUpValuesResult =
+        flags.target.api_client(env)?.call("give_up_values", &json!({}))?;
+    let (waiting, abandoned) =
+        (format_slots(given_up.slots.waiting), format_slots(given_up.slots.abandoned));
+    let names = given_up.slots.node_names();
     if let Some(waiting) = &waiting {
         writeln!(
             out,
@@ -40,8 +41,11 @@ pub(super) fn give_up_values(
         )?;
     }
     if !given_up.missing.is_empty() {
-        let silent = given_up.missing.join(", ");
-        writeln!(out, "no answer from {silent}, where slots may still wait: see `orbweb status`")?;
+        let unresponsive = given_up.missing.join(", ");
+        writeln!(
+            out,
+            "no answer from {unresponsive}, where slots may still wait: see `orbweb status`"
+        )?;
         return Ok(ExitCode::FAILURE);
     }
     if waiting.is_none() && abandoned.is_none() {

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use crate::config::{ConfigError, Surroundings};
+use crate::config::{ConfigError, ProcessEnv};
 use crate::data_dir::DataDirError;
 use crate::log;
-use crate::outlet::{LineWriter, Outlet};
-use crate::plain::Plain;
+use crate::nonblocking_writer::{LineWriter, NonBlockingWriter};
+use crate::sanitize::SanitizingWriter;
 
-mod cluster_faults;
+mod cluster_problems;
 mod config;
 mod data;
 mod demo;
@@ -20,8 +20,8 @@ mod doctor;
 mod drain;
 mod flags;
 mod give_up_values;
+mod man_and_completions;
 mod owner;
-mod papers;
 mod publish;
 mod redis_check;
 mod secret;
@@ -31,12 +31,12 @@ mod tail;
 mod target;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod token;
 mod top;
-mod trust;
 
 /// The exit code of a command that has done its work, or why it couldn't.
-type Exit = anyhow::Result<ExitCode>;
+type CommandResult = anyhow::Result<ExitCode>;
 /// Exit code for a wrong configuration, as for wrong arguments.
 const EXIT_USAGE: u8 = 2;
 /// How long a command that serves others waits until its output is written, once.
@@ -87,7 +87,7 @@ enum CliCommand {
     /// Run a cluster of some nodes on this machine, with a page to try it
     Demo(demo::DemoFlags),
     /// Print the completions for a shell
-    Completions(papers::CompletionFlags),
+    Completions(man_and_completions::CompletionFlags),
     /// Print the man page
     Man,
 }
@@ -103,67 +103,66 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(EXIT_USAGE));
         }
     };
-    let done = output(&cli).and_then(|out| {
-        let mut out = Plain::new(out);
-        let done = execute(cli, &Surroundings::here(), &mut out);
+    let result = open_stdout(&cli).and_then(|out| {
+        let mut out = SanitizingWriter::new(out);
+        let result = execute(cli, &ProcessEnv::current(), &mut out);
         // Its reader may be gone.
         let _ = out.flush();
-        done
+        result
     });
-    let code = done.unwrap_or_else(|error| fail(&error));
-    log::finish();
+    let code = result.unwrap_or_else(|error| report_error(&error));
+    log::flush();
     code
 }
 
 /// Standard output. The commands that serve others go on if nobody reads it.
-fn output(cli: &Cli) -> anyhow::Result<Box<dyn Write>> {
+fn open_stdout(cli: &Cli) -> anyhow::Result<Box<dyn Write>> {
     if !matches!(cli.command, None | Some(CliCommand::Serve(_) | CliCommand::Demo(_))) {
         return Ok(Box::new(io::stdout()));
     }
-    log::open()?;
-    let gap = |lost| format!("({lost} lines couldn't be written)\n").into_bytes();
-    let outlet = Outlet::to(io::stdout(), "output", Box::new(gap))?;
-    Ok(Box::new(LineWriter::new(outlet, OUTPUT_TIMEOUT)))
+    log::stderr_writer()?;
+    let lost_lines_notice = |lost| format!("({lost} lines couldn't be written)\n").into_bytes();
+    let writer = NonBlockingWriter::new(io::stdout(), "output", Box::new(lost_lines_notice))?;
+    Ok(Box::new(LineWriter::new(writer, OUTPUT_TIMEOUT)))
 }
 
-fn execute(cli: Cli, around: &Surroundings, out: &mut dyn Write) -> Exit {
+fn execute(cli: Cli, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     match cli.command {
-        None => serve::serve(&cli.serve, around, out),
-        Some(CliCommand::Serve(flags)) => serve::serve(&flags, around, out),
+        None => serve::serve(&cli.serve, env, out),
+        Some(CliCommand::Serve(flags)) => serve::serve(&flags, env, out),
         Some(CliCommand::Secret) => secret::secret(out),
-        Some(CliCommand::Token(flags)) => token::token(&flags, around, out),
-        Some(CliCommand::Config(command)) => config::config(&command, around, out),
+        Some(CliCommand::Token(flags)) => token::token(&flags, env, out),
+        Some(CliCommand::Config(command)) => config::config(&command, env, out),
         Some(CliCommand::Data(command)) => data::data(&command, out),
-        Some(CliCommand::Status(flags)) => status::status(&flags, around, out),
-        Some(CliCommand::Top(flags)) => top::top(&flags, around, out),
-        Some(CliCommand::Drain(flags)) => drain::drain(&flags, around, out),
-        Some(CliCommand::GiveUpValues(flags)) => {
-            give_up_values::give_up_values(&flags, around, out)
-        }
-        Some(CliCommand::Owner(flags)) => owner::owner(&flags, around, out),
-        Some(CliCommand::Doctor(flags)) => doctor::doctor(&flags, around, out),
-        Some(CliCommand::Publish(flags)) => publish::publish(&flags, around, out),
-        Some(CliCommand::Tail(flags)) => tail::tail(&flags, around, out),
-        Some(CliCommand::RedisCheck(flags)) => redis_check::redis_check(&flags, around, out),
+        Some(CliCommand::Status(flags)) => status::status(&flags, env, out),
+        Some(CliCommand::Top(flags)) => top::top(&flags, env, out),
+        Some(CliCommand::Drain(flags)) => drain::drain(&flags, env, out),
+        Some(CliCommand::GiveUpValues(flags)) => give_up_values::give_up_values(&flags, env, out),
+        Some(CliCommand::Owner(flags)) => owner::owner(&flags, env, out),
+        Some(CliCommand::Doctor(flags)) => doctor::doctor(&flags, env, out),
+        Some(CliCommand::Publish(flags)) => publish::publish(&flags, env, out),
+        Some(CliCommand::Tail(flags)) => tail::tail(&flags, env, out),
+        Some(CliCommand::RedisCheck(flags)) => redis_check::redis_check(&flags, env, out),
         Some(CliCommand::Demo(flags)) => demo::demo(&flags, out),
-        Some(CliCommand::Completions(flags)) => papers::completions(&flags, out),
-        Some(CliCommand::Man) => papers::man(out),
+        Some(CliCommand::Completions(flags)) => man_and_completions::completions(&flags, out),
+        Some(CliCommand::Man) => man_and_completions::man(out),
     }
 }
 
-fn fail(error: &anyhow::Error) -> ExitCode {
+fn report_error(error: &anyhow::Error) -> ExitCode {
     let io = error.downcast_ref::<io::Error>();
     if io.is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe) {
         // The program that read our output has closed it, as `head` does.
         return ExitCode::SUCCESS;
     }
     let mut text = Vec::new();
-    write!(Plain::new(&mut text), "orbweb: {error:#}").expect("writing to memory never fails");
-    log::say(&String::from_utf8_lossy(&text));
+    write!(SanitizingWriter::new(&mut text), "orbweb: {error:#}")
+        .expect("writing to memory never fails");
+    log::print_stderr(&String::from_utf8_lossy(&text));
     // A service manager doesn't start a node again that would fail again.
-    let stays = error.downcast_ref::<DataDirError>().is_some_and(DataDirError::is_lasting);
+    let is_permanent = error.downcast_ref::<DataDirError>().is_some_and(DataDirError::is_permanent);
     match error.downcast_ref::<ConfigError>() {
-        None if !stays => ExitCode::FAILURE,
+        None if !is_permanent => ExitCode::FAILURE,
         _ => ExitCode::from(EXIT_USAGE),
     }
 }

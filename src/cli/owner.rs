@@ -6,9 +6,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::target::TargetFlags;
-use crate::api::Located;
-use crate::cli::Exit;
-use crate::config::Surroundings;
+use crate::api::KeyPlacement;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct OwnerFlags {
@@ -21,17 +21,17 @@ pub(super) struct OwnerFlags {
     json: bool,
 }
 
-pub(super) fn owner(flags: &OwnerFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
-    let target = flags.target.target(around)?;
-    let located: Located = target.call("owner", &json!({ "key": flags.key }))?;
+pub(super) fn owner(flags: &OwnerFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let client = flags.target.api_client(env)?;
+    let location: KeyPlacement = client.call("owner", &json!({ "key": flags.key }))?;
     if flags.json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&located)?)?;
+        writeln!(out, "{}", serde_json::to_string_pretty(&location)?)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let owner = located.owner.map_or("none".to_owned(), |node| node.to_string());
-    let successors: Vec<String> = located.successors.iter().map(ToString::to_string).collect();
+    let owner = location.owner.map_or("none".to_owned(), |node| node.to_string());
+    let successors: Vec<String> = location.successors.iter().map(ToString::to_string).collect();
     let successors = if successors.is_empty() { "none".to_owned() } else { successors.join(", ") };
-    writeln!(out, "slot        {}", located.slot.0)?;
+    writeln!(out, "slot        {}", location.slot.0)?;
     writeln!(out, "owner       {owner}")?;
     writeln!(out, "successors  {successors}")?;
     Ok(ExitCode::SUCCESS)

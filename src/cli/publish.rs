@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::target::TargetFlags;
-use crate::cli::Exit;
-use crate::config::Surroundings;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
 
 #[derive(Args, Debug)]
 pub(super) struct PublishFlags {
@@ -36,7 +36,11 @@ struct PublishReply {
     copies: Option<u8>,
 }
 
-pub(super) fn publish(flags: &PublishFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
+pub(super) fn publish(
+    flags: &PublishFlags,
+    env: &ProcessEnv,
+    out: &mut dyn Write,
+) -> CommandResult {
     let data = match flags.data.as_str() {
         "-" => {
             let mut text = String::new();
@@ -45,10 +49,10 @@ pub(super) fn publish(flags: &PublishFlags, around: &Surroundings, out: &mut dyn
         }
         text => payload(text)?,
     };
-    let target = flags.target.target(around)?;
-    let place: PublishReply =
-        target.call("publish", &PublishParams { channel: &flags.channel, data })?;
-    match place {
+    let client = flags.target.api_client(env)?;
+    let reply: PublishReply =
+        client.call("publish", &PublishParams { channel: &flags.channel, data })?;
+    match reply {
         PublishReply { offset: Some(offset), copies } => {
             let copies = match copies {
                 None => String::new(),

@@ -1,6 +1,6 @@
 //! `orbweb redis-check`: asks a Redis which commands its clients have used, and says which of them nodes don't serve.
 //! It changes nothing there.
-mod present;
+mod connection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -9,22 +9,22 @@ use std::process::ExitCode;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 
-use crate::cli::Exit;
-use crate::config::Surroundings;
-use crate::plain::in_line;
-use crate::redis::is_served;
-use present::PresentRedis;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
+use crate::redis::is_supported;
+use crate::sanitize::single_line;
+use connection::RedisConnection;
 
 /// The exit code if commands are in use that nodes don't serve.
-const EXIT_LACKING: u8 = 3;
+const EXIT_UNSUPPORTED: u8 = 3;
 /// The databases that nodes have.
 const DATABASES: u32 = 16;
 
 /// Commands of operators, monitors and replicas. Applications do without them.
-const OF_TOOLS: &str = "acl bgrewriteaof bgsave client cluster command config debug failover info lastsave latency \
+const ADMIN_COMMANDS: &str = "acl bgrewriteaof bgsave client cluster command config debug failover info lastsave latency \
     lolwut memory module monitor psync replconf replicaof role save sentinel shutdown slaveof slowlog sync";
 /// Commands with which every client begins. They don't show that an application has run.
-const OF_GREETINGS: &str = "auth echo hello ping quit select";
+const HANDSHAKE_COMMANDS: &str = "auth echo hello ping quit select";
 
 /// Commands that belong together.
 struct CommandFamily {
@@ -32,36 +32,36 @@ struct CommandFamily {
     /// Their names; one that ends with `*` is the beginning of names.
     commands: &'static str,
     /// The libraries that are known to use them.
-    users: &'static str,
+    used_by: &'static str,
 }
 
 const FAMILIES: [CommandFamily; 6] = [
     CommandFamily {
         name: "lists",
         commands: "bl* br* lindex linsert llen lm* lpo* lpush* lrange lrem lset ltrim rpop* rpush*",
-        users: "queues of jobs: Laravel's queues and Horizon, BullMQ, Sidekiq, Celery, RQ, workerman/redis-queue",
+        used_by: "queues of jobs: Laravel's queues and Horizon, BullMQ, Sidekiq, Celery, RQ, workerman/redis-queue",
     },
     CommandFamily {
         name: "sorted sets",
         commands: "z* bz*",
-        users: "delayed jobs, tags of Laravel's cache, the default layer of Django Channels, rankings",
+        used_by: "delayed jobs, tags of Laravel's cache, the default layer of Django Channels, rankings",
     },
     CommandFamily {
         name: "streams",
         commands: "x*",
-        users: "Socket.IO's adapter for streams, Symfony Messenger, BullMQ",
+        used_by: "Socket.IO's adapter for streams, Symfony Messenger, BullMQ",
     },
     CommandFamily {
         name: "hashes",
         commands: "h*",
-        users: "Spring Session, Laravel's Redis::throttle, the state of jobs in queues, webman's push server",
+        used_by: "Spring Session, Laravel's Redis::throttle, the state of jobs in queues, webman's push server",
     },
     CommandFamily {
         name: "sets",
         commands: "sadd scard sdiff* sinter* sismember smembers smismember smove spop srandmember srem sscan sunion*",
-        users: "lists of who is online, tags of caches, the workers of queues",
+        used_by: "lists of who is online, tags of caches, the workers of queues",
     },
-    CommandFamily { name: "others", commands: "*", users: "" },
+    CommandFamily { name: "others", commands: "*", used_by: "" },
 ];
 
 #[derive(Args, Debug)]
@@ -73,28 +73,27 @@ pub(super) struct RedisCheckFlags {
 
 pub(super) fn redis_check(
     flags: &RedisCheckFlags,
-    around: &Surroundings,
+    env: &ProcessEnv,
     out: &mut dyn Write,
-) -> Exit {
-    let url = flags.url.as_ref().or_else(|| around.environment.get("REDIS_URL"));
+) -> CommandResult {
+    let url = flags.url.as_ref().or_else(|| env.environment.get("REDIS_URL"));
     let url = url.context(
         "name your Redis, as in `orbweb redis-check redis://127.0.0.1:6379`, or set REDIS_URL",
     )?;
-    let mut redis = PresentRedis::connect(url)?;
-    let calls = redis.ask(&["INFO", "commandstats"])?;
-    let about = redis.ask(&["INFO"])?;
+    let mut redis = RedisConnection::connect(url)?;
+    let calls = redis.query(&["INFO", "commandstats"])?;
+    let info = redis.query(&["INFO"])?;
     // Hosted servers may refuse it, and the verdict doesn't need it.
-    let clients = redis.ask(&["CLIENT", "LIST"]).unwrap_or_default();
-    describe(&about, &clients, out)?;
-    judge(&calls_of(&calls), out)
+    let clients = redis.query(&["CLIENT", "LIST"]).unwrap_or_default();
+    print_server_info(&info, &clients, out)?;
+    print_verdict(&parse_command_stats(&calls), out)
 }
 
 /// Says what is there, and what else matters for a move.
-fn describe(about: &str, clients: &str, out: &mut dyn Write) -> std::io::Result<()> {
-    let about: BTreeMap<&str, &str> =
-        about.lines().filter_map(|line| line.split_once(':')).collect();
-    let text = |name: &str| in_line(about.get(name).unwrap_or(&"?"));
-    let number = |name: &str| about.get(name).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
+fn print_server_info(info: &str, clients: &str, out: &mut dyn Write) -> std::io::Result<()> {
+    let info: BTreeMap<&str, &str> = info.lines().filter_map(|line| line.split_once(':')).collect();
+    let text = |name: &str| single_line(info.get(name).unwrap_or(&"?"));
+    let number = |name: &str| info.get(name).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
     let (version, hours) = (text("redis_version"), number("uptime_in_seconds") / 3600);
     writeln!(
         out,
@@ -111,7 +110,7 @@ fn describe(about: &str, clients: &str, out: &mut dyn Write) -> std::io::Result<
             "note     it has dropped {evicted} keys to make room; a full node refuses new values instead"
         )?;
     }
-    let databases = about.keys().filter_map(|name| name.strip_prefix("db")?.parse::<u32>().ok());
+    let databases = info.keys().filter_map(|name| name.strip_prefix("db")?.parse::<u32>().ok());
     if let Some(last @ DATABASES..) = databases.max() {
         writeln!(
             out,
@@ -119,7 +118,7 @@ fn describe(about: &str, clients: &str, out: &mut dyn Write) -> std::io::Result<
             DATABASES - 1
         )?;
     }
-    if about.get("role") == Some(&"slave") {
+    if info.get("role") == Some(&"slave") {
         writeln!(
             out,
             "note     this is a replica, which doesn't see all commands: check its primary, too"
@@ -140,14 +139,14 @@ fn libraries(clients: &str) -> BTreeSet<String> {
         let field = |name| {
             client.split(' ').find_map(|it| it.strip_prefix(name)).filter(|it| !it.is_empty())
         };
-        field("lib-name=").or_else(|| field("name=")).map(in_line)
+        field("lib-name=").or_else(|| field("name=")).map(single_line)
     });
     // Some applications give each connection a name of its own.
     named.collect::<BTreeSet<_>>().into_iter().take(20).collect()
 }
 
 /// How often each command was called, from the lines `cmdstat_NAME:calls=N,…`.
-fn calls_of(statistics: &str) -> BTreeMap<&str, u64> {
+fn parse_command_stats(statistics: &str) -> BTreeMap<&str, u64> {
     let calls = statistics.lines().filter_map(|line| {
         let (name, counts) = line.strip_prefix("cmdstat_")?.split_once(':')?;
         let calls = counts.split(',').find_map(|count| count.strip_prefix("calls="))?;
@@ -156,41 +155,43 @@ fn calls_of(statistics: &str) -> BTreeMap<&str, u64> {
     calls.filter(|(_, calls)| *calls > 0).collect()
 }
 
-fn judge(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> Exit {
-    let (mut served, mut of_tools, mut lacking) = (Vec::new(), Vec::new(), Vec::new());
+fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandResult {
+    let (mut supported, mut admin, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     for name in calls.keys().copied() {
-        let kind = match is_served(name) {
+        let kind = match is_supported(name) {
             // A client that tracks keys would never hear that its copies are out of date.
-            false if is_among(name, OF_TOOLS) && name != "client|tracking" => &mut of_tools,
-            false => &mut lacking,
-            true if is_among(name, OF_TOOLS) || is_among(name, OF_GREETINGS) => continue,
-            true => &mut served,
+            false if is_listed(name, ADMIN_COMMANDS) && name != "client|tracking" => &mut admin,
+            false => &mut unsupported,
+            true if is_listed(name, ADMIN_COMMANDS) || is_listed(name, HANDSHAKE_COMMANDS) => {
+                continue;
+            }
+            true => &mut supported,
         };
         kind.push(name);
     }
     ensure!(
-        !served.is_empty() || !lacking.is_empty(),
+        !supported.is_empty() || !unsupported.is_empty(),
         "this Redis has counted no command of an application: let your applications run, then check again"
     );
-    if !served.is_empty() {
-        writeln!(out, "served   {}", served.join(" "))?;
+    if !supported.is_empty() {
+        writeln!(out, "served   {}", supported.join(" "))?;
     }
-    if !of_tools.is_empty() {
+    if !admin.is_empty() {
         writeln!(
             out,
             "ignored  {} (of operators, monitors and replicas)",
-            in_line(&of_tools.join(" "))
+            single_line(&admin.join(" "))
         )?;
     }
-    let count = lacking.len();
-    for CommandFamily { name, commands, users } in FAMILIES {
-        let of_family = lacking.extract_if(.., |command| is_among(command, commands));
+    let count = unsupported.len();
+    for CommandFamily { name, commands, used_by } in FAMILIES {
+        let in_family = unsupported.extract_if(.., |command| is_listed(command, commands));
         let counted: Vec<_> =
-            of_family.map(|it| format!("{} ({})", in_line(it), calls[it])).collect();
+            in_family.map(|it| format!("{} ({})", single_line(it), calls[it])).collect();
         if !counted.is_empty() {
             writeln!(out, "LACKING  {name}: {}", counted.join(", "))?;
-            if !users.is_empty() {
-                writeln!(out, "         typical of {users}")?;
+            if !used_by.is_empty() {
+                writeln!(out, "         typical of {used_by}")?;
             }
         }
     }
@@ -199,7 +200,7 @@ fn judge(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> Exit {
             out,
             "\nOrbweb lacks {count} of the commands in use. Keep Redis for their users; the others can move."
         )?;
-        return Ok(ExitCode::from(EXIT_LACKING));
+        return Ok(ExitCode::from(EXIT_UNSUPPORTED));
     }
     writeln!(
         out,
@@ -209,11 +210,11 @@ fn judge(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> Exit {
 }
 
 /// Whether a list of names has a command, or the command whose subcommand it is.
-fn is_among(command: &str, names: &str) -> bool {
+fn is_listed(command: &str, names: &str) -> bool {
     let command = command.split('|').next().unwrap_or(command);
-    let fits =
+    let matches_name =
         |name: &str| name.strip_suffix('*').map_or(name == command, |it| command.starts_with(it));
-    names.split_whitespace().any(fits)
+    names.split_whitespace().any(matches_name)
 }
 
 #[cfg(test)]
@@ -222,39 +223,39 @@ mod tests {
 
     fn verdict(statistics: &str) -> (ExitCode, String) {
         let mut out = Vec::new();
-        let code = judge(&calls_of(statistics), &mut out).expect("a verdict");
+        let code = print_verdict(&parse_command_stats(statistics), &mut out).expect("a verdict");
         (code, String::from_utf8(out).expect("text"))
     }
 
     #[test]
-    fn commands_that_were_only_refused_or_that_tools_call_lack_nobody() {
-        let (code, said) = verdict(
+    fn rejected_calls_and_admin_commands_do_not_count_as_unsupported() {
+        let (code, output) = verdict(
             "# Commandstats\r\ncmdstat_get:calls=2,usec=1\r\ncmdstat_lpush:calls=0,rejected_calls=1\r\n\
              cmdstat_slowlog|get:calls=9\r\ncmdstat_pubsub:calls=1\r\n",
         );
-        assert_eq!(code, ExitCode::SUCCESS, "{said}");
-        assert!(said.starts_with("served   get pubsub\nignored  slowlog|get (of"), "{said}");
+        assert_eq!(code, ExitCode::SUCCESS, "{output}");
+        assert!(output.starts_with("served   get pubsub\nignored  slowlog|get (of"), "{output}");
     }
 
     #[test]
-    fn a_client_that_tracks_keys_is_no_tool() {
-        let (code, said) = verdict("cmdstat_client|tracking:calls=2");
-        assert_eq!(code, ExitCode::from(EXIT_LACKING));
-        assert!(said.starts_with("LACKING  others: client|tracking (2)\n\n"), "{said}");
+    fn client_tracking_is_not_an_admin_command() {
+        let (code, output) = verdict("cmdstat_client|tracking:calls=2");
+        assert_eq!(code, ExitCode::from(EXIT_UNSUPPORTED));
+        assert!(output.starts_with("LACKING  others: client|tracking (2)\n\n"), "{output}");
     }
 
     #[test]
-    fn the_state_of_the_server_gives_notes() {
-        let about = "redis_version:8.0.1\r\nevicted_keys:7\r\ndb3:keys=1\r\ndb20:keys=1\r\nrole:slave\r\ncluster_enabled:1";
+    fn the_server_info_produces_migration_notes() {
+        let info = "redis_version:8.0.1\r\nevicted_keys:7\r\ndb3:keys=1\r\ndb20:keys=1\r\nrole:slave\r\ncluster_enabled:1";
         let clients =
             "id=1 name=web lib-name=ioredis\nid=2 name=cron lib-name=\nid=3 name= lib-name=";
         let mut out = Vec::new();
-        describe(about, clients, &mut out).expect("written");
-        let said = String::from_utf8(out).expect("text");
-        for words in
+        print_server_info(info, clients, &mut out).expect("written");
+        let output = String::from_utf8(out).expect("text");
+        for expected in
             ["8.0.1", "clients  cron, ioredis\n", "7 keys", "database 20", "replica", "Cluster"]
         {
-            assert!(said.contains(words), "{said} lacks {words}");
+            assert!(output.contains(expected), "{output} lacks {expected}");
         }
     }
 }

@@ -7,20 +7,20 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use crate::cli::Exit;
+use crate::cli::CommandResult;
 
 /// Length of a secret: twice what links ask for.
 const SECRET_BYTES: usize = 32;
 
-pub(super) fn secret(out: &mut dyn Write) -> Exit {
-    writeln!(out, "{}", draw()?)?;
+pub(super) fn secret(out: &mut dyn Write) -> CommandResult {
+    writeln!(out, "{}", generate_secret()?)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// 32 random bytes in base64.
-pub(super) fn draw() -> anyhow::Result<String> {
+pub(super) fn generate_secret() -> anyhow::Result<String> {
     let mut bytes = [0; SECRET_BYTES];
-    let drawn = SystemRandom::new().fill(&mut bytes);
-    drawn.ok().context("the system gives no random bytes")?;
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.ok().context("the system gives no random bytes")?;
     Ok(STANDARD.encode(bytes))
 }

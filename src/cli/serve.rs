@@ -8,51 +8,51 @@ use tokio::runtime;
 
 use super::config::credentials;
 use super::flags::ServeFlags;
-use crate::cli::Exit;
-use crate::config::{Config, Surroundings};
+use crate::cli::CommandResult;
+use crate::config::{Config, ProcessEnv};
 use crate::gateway::Threads;
-use crate::node::{Source, threads, workers};
+use crate::node::{ConfigSource, thread_mode, worker_thread_count};
 use crate::{allocator, linger, log, tasks};
 
-pub(super) fn serve(flags: &ServeFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
-    let config = flags.load(around)?.read_secrets()?;
+pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let config = flags.load(env)?.read_secrets()?;
     credentials::check(&config)?; // the log tells the warnings, again and again
     let set_log_level = log::start(&config.log)?;
-    tasks::side_thread("allocator", allocator::give_back_freed)?;
+    tasks::spawn_optional_thread("allocator", allocator::purge_loop)?;
     if flags.stop_with_stdin {
-        tasks::side_thread("stdin", stop_with_stdin)?;
+        tasks::spawn_optional_thread("stdin", stop_with_stdin)?;
     }
-    out.write_all(greeting(&config).as_bytes())?;
+    out.write_all(banner(&config).as_bytes())?;
     out.flush()?;
-    for warning in config.warnings().iter().chain(&around.warnings(&config)) {
+    for warning in config.warnings().iter().chain(&env.warnings(&config)) {
         tracing::warn!(%warning, "config.questionable");
     }
-    let (threads, linger) = (threads(&config), config.linger);
-    let (flags, around) = (flags.clone(), around.clone());
-    let load = Box::new(move || Ok(flags.load(&around)?.read_secrets()?));
-    let node = crate::node::run(config, Source { load, set_log_level });
-    if threads == Threads::Own {
+    let (threads, linger) = (thread_mode(&config), config.linger);
+    let (flags, env) = (flags.clone(), env.clone());
+    let load = Box::new(move || Ok(flags.load(&env)?.read_secrets()?));
+    let node = crate::node::run(config, ConfigSource { load, set_log_level });
+    if threads == Threads::Dedicated {
         let mut builder = runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(workers()).enable_all().build();
+        let runtime = builder.worker_threads(worker_thread_count()).enable_all().build();
         let runtime = runtime.context("cannot start threads")?;
-        let served = runtime.block_on(node);
+        let result = runtime.block_on(node);
         // A thread may wait for a disk that hangs.
         runtime.shutdown_background();
-        served?;
+        result?;
     } else {
         let runtime = linger::runtime(linger).context("cannot start")?;
-        let served = runtime.block_on(node);
+        let result = runtime.block_on(node);
         runtime.shutdown_background();
-        served?;
+        result?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// The text that tells where to connect.
-pub(super) fn greeting(config: &Config) -> String {
+pub(super) fn banner(config: &Config) -> String {
     let mut text = format!("Orbweb {}, node {}\n", env!("CARGO_PKG_VERSION"), config.name);
-    let mut line = |what: &str, value: String| {
-        writeln!(text, "  {what:<8} {value}").expect("writing to a string never fails");
+    let mut line = |label: &str, value: String| {
+        writeln!(text, "  {label:<8} {value}").expect("writing to a string never fails");
     };
     if config.listen.port() == 0 {
         line("clients", "a free port, named in the log".to_owned());

@@ -9,12 +9,12 @@ use clap::{Args, ValueEnum};
 use humantime_serde::re::humantime;
 use serde_json::json;
 
-use super::cluster_faults;
-use super::target::{ApiClient, TargetFlags, patience};
+use super::cluster_problems;
+use super::target::{ApiClient, TargetFlags, parse_wait_duration};
 use crate::api::{ClusterStatus, NodeReport, Readiness};
-use crate::cli::Exit;
-use crate::config::Surroundings;
-use crate::plain::in_line;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
+use crate::sanitize::single_line;
 
 #[derive(Args, Debug)]
 pub(super) struct StatusFlags {
@@ -30,7 +30,7 @@ pub(super) struct StatusFlags {
     #[arg(long, value_name = "STATE")]
     wait: Option<AwaitedState>,
     /// How long to wait
-    #[arg(long, value_name = "DURATION", default_value = "60s", requires = "wait", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", requires = "wait", value_parser = parse_wait_duration)]
     timeout: Duration,
 }
 
@@ -42,9 +42,9 @@ enum AwaitedState {
 }
 
 /// Pause between two questions to a node that isn't ready yet.
-const WAIT_PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-const HEAD: [&str; 12] = [
+const HEADER: [&str; 12] = [
     "NAME",
     "INCARNATION",
     "STATE",
@@ -59,21 +59,21 @@ const HEAD: [&str; 12] = [
     "ADDRESSES (clients, peers)",
 ];
 
-pub(super) fn status(flags: &StatusFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
-    let target = flags.target.target(around)?;
+pub(super) fn status(flags: &StatusFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let client = flags.target.api_client(env)?;
     let readiness = match flags.wait {
-        Some(AwaitedState::Ready) => until_ready(&target, flags.timeout)?,
-        None => target.readiness()?,
+        Some(AwaitedState::Ready) => wait_until_ready(&client, flags.timeout)?,
+        None => client.readiness()?,
     };
-    let nodes = if flags.ready || !target.has_key() {
+    let nodes = if flags.ready || !client.has_key() {
         None
     } else {
-        Some(target.call::<ClusterStatus>("status", &json!({}))?.nodes)
+        Some(client.call::<ClusterStatus>("status", &json!({}))?.nodes)
     };
     if flags.json {
         write_json(&readiness, nodes.as_deref(), out)?;
     } else {
-        write_readiness(target.url(), &readiness, out)?;
+        write_readiness(client.url(), &readiness, out)?;
         match &nodes {
             Some(nodes) => write_nodes(nodes, out)?,
             None if flags.ready => {}
@@ -84,16 +84,16 @@ pub(super) fn status(flags: &StatusFlags, around: &Surroundings, out: &mut dyn W
 }
 
 /// Asks until the node is ready or the time is over, and returns the last answer.
-fn until_ready(target: &ApiClient, within: Duration) -> anyhow::Result<Readiness> {
-    let began = Instant::now();
+fn wait_until_ready(client: &ApiClient, time_limit: Duration) -> anyhow::Result<Readiness> {
+    let started_at = Instant::now();
     loop {
-        let left = within.saturating_sub(began.elapsed());
-        let answer = target.readiness_within(left.max(WAIT_PAUSE));
-        let ready = answer.as_ref().is_ok_and(|readiness| readiness.ready);
-        if ready || left <= WAIT_PAUSE {
-            return answer;
+        let remaining = time_limit.saturating_sub(started_at.elapsed());
+        let response = client.readiness_with_timeout(remaining.max(POLL_INTERVAL));
+        let ready = response.as_ref().is_ok_and(|readiness| readiness.ready);
+        if ready || remaining <= POLL_INTERVAL {
+            return response;
         }
-        sleep(WAIT_PAUSE);
+        sleep(POLL_INTERVAL);
     }
 }
 
@@ -102,12 +102,12 @@ fn write_json(
     nodes: Option<&[NodeReport]>,
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
-    let mut whole = json!({ "ready": readiness.ready, "reasons": readiness.reasons });
+    let mut document = json!({ "ready": readiness.ready, "reasons": readiness.reasons });
     if let Some(nodes) = nodes {
-        whole["views_agree"] = (cluster_faults::views(nodes).len() < 2).into();
-        whole["nodes"] = serde_json::to_value(nodes)?;
+        document["views_agree"] = (cluster_problems::nodes_by_view(nodes).len() < 2).into();
+        document["nodes"] = serde_json::to_value(nodes)?;
     }
-    writeln!(out, "{}", serde_json::to_string_pretty(&whole)?)?;
+    writeln!(out, "{}", serde_json::to_string_pretty(&document)?)?;
     Ok(())
 }
 
@@ -115,33 +115,33 @@ fn write_readiness(url: &str, readiness: &Readiness, out: &mut dyn Write) -> any
     if readiness.ready {
         writeln!(out, "{url} is ready")?;
     } else {
-        writeln!(out, "{url} is not ready: {}", in_line(&readiness.reasons.join("; ")))?;
+        writeln!(out, "{url} is not ready: {}", single_line(&readiness.reasons.join("; ")))?;
     }
     Ok(())
 }
 
 /// Prints the table for people, and a warning for each fault.
 fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> {
-    let mut rows = vec![HEAD.map(str::to_owned)];
+    let mut rows = vec![HEADER.map(str::to_owned)];
     rows.extend(nodes.iter().map(row));
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths: Vec<usize> = (0..HEAD.len()).filter_map(width).collect();
+    let widths: Vec<usize> = (0..HEADER.len()).filter_map(width).collect();
     for row in &rows {
         let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
-        writeln!(out, "{}", in_line(cells.collect::<Vec<_>>().join("  ").trim_end()))?;
+        writeln!(out, "{}", single_line(cells.collect::<Vec<_>>().join("  ").trim_end()))?;
     }
     for node in nodes.iter().filter(|node| !node.ports.is_empty()) {
         let counts = node.ports.iter().map(|(protocol, count)| format!("{count} {protocol}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
-        writeln!(out, "processes at {}: {}", node.name, in_line(&counts))?;
+        writeln!(out, "processes at {}: {}", node.name, single_line(&counts))?;
     }
-    for fault in cluster_faults::faults(nodes) {
-        writeln!(out, "warning: {}", in_line(&fault))?;
+    for problem in cluster_problems::find_problems(nodes) {
+        writeln!(out, "warning: {}", single_line(&problem))?;
     }
     Ok(())
 }
 
-fn row(node: &NodeReport) -> [String; HEAD.len()] {
+fn row(node: &NodeReport) -> [String; HEADER.len()] {
     let slots = match node.slots_claiming {
         0 => node.slots_owned.to_string(),
         claiming => format!("{}+{claiming}", node.slots_owned),

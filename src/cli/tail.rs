@@ -7,9 +7,9 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::target::{ApiClient, TargetFlags};
-use crate::cli::Exit;
-use crate::config::Surroundings;
-use crate::plain::in_line;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
+use crate::sanitize::single_line;
 
 #[derive(Args, Debug)]
 pub(super) struct TailFlags {
@@ -26,7 +26,7 @@ pub(super) struct TailFlags {
 }
 
 #[derive(Deserialize)]
-struct ReadPublication<'a> {
+struct TailedPublication<'a> {
     #[serde(borrow)]
     data: &'a RawValue,
     /// 0 if the channel keeps nothing.
@@ -45,40 +45,40 @@ struct HistoryReply {
     offset: u64,
 }
 
-pub(super) fn tail(flags: &TailFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
-    let target = flags.target.target(around)?;
+pub(super) fn tail(flags: &TailFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let client = flags.target.api_client(env)?;
     // The stream begins before the history is read, so nothing falls between the two.
-    let lines = BufReader::new(target.stream("tail", &[("channel", &flags.channel)])?).lines();
-    let seen = if flags.last > 0 { print_last(flags, &target, out)? } else { 0 };
+    let lines = BufReader::new(client.stream("tail", &[("channel", &flags.channel)])?).lines();
+    let seen_offset = if flags.last > 0 { print_last(flags, &client, out)? } else { 0 };
     for line in lines {
         let line = line?;
         if !line.is_empty() {
-            print(&line, seen, flags.json, out)?;
+            print(&line, seen_offset, flags.json, out)?;
         }
     }
-    anyhow::bail!("{} has ended the stream: it leaves, or this reader was too slow", target.url())
+    anyhow::bail!("{} has ended the stream: it leaves, or this reader was too slow", client.url())
 }
 
 /// Prints the end of the history, and returns the offset up to which it goes.
-fn print_last(flags: &TailFlags, target: &ApiClient, out: &mut dyn Write) -> anyhow::Result<u64> {
-    let wanted = json!({ "channel": flags.channel, "limit": flags.last, "reverse": true });
-    let HistoryReply { publications, offset } = target.call("history", &wanted)?;
+fn print_last(flags: &TailFlags, client: &ApiClient, out: &mut dyn Write) -> anyhow::Result<u64> {
+    let params = json!({ "channel": flags.channel, "limit": flags.last, "reverse": true });
+    let HistoryReply { publications, offset } = client.call("history", &params)?;
     for publication in publications.iter().rev() {
         print(publication.get(), 0, flags.json, out)?;
     }
     Ok(offset)
 }
 
-/// Prints a publication, unless it has been `seen` in the history.
-fn print(line: &str, seen: u64, json: bool, out: &mut dyn Write) -> anyhow::Result<()> {
+/// Prints a publication, unless it has been `seen_offset` in the history.
+fn print(line: &str, seen_offset: u64, json: bool, out: &mut dyn Write) -> anyhow::Result<()> {
     // Between values, it may be there in place of a space.
     let line = &line.replace(['\r', '\n'], " ");
-    let ReadPublication { data, offset, info } = serde_json::from_str(line)?;
+    let TailedPublication { data, offset, info } = serde_json::from_str(line)?;
     match info {
-        _ if offset > 0 && offset <= seen => return Ok(()),
+        _ if offset > 0 && offset <= seen_offset => return Ok(()),
         _ if json => writeln!(out, "{line}")?,
         Some(Publisher { user }) if !user.is_empty() => {
-            writeln!(out, "{}: {data}", in_line(&user))?
+            writeln!(out, "{}: {data}", single_line(&user))?
         }
         _ => writeln!(out, "{data}")?,
     }

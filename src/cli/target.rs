@@ -13,21 +13,21 @@ use ureq::tls::TlsConfig;
 use ureq::{Agent, Body};
 
 use super::flags::ConfigFlag;
-use super::trust;
+use super::tls;
 use crate::api::Readiness;
-use crate::config::Surroundings;
+use crate::config::ProcessEnv;
 
 /// How long a node may take to answer; it may ask its peers meanwhile.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time that a command can be told to wait.
-const PATIENCE_MAX: Duration = Duration::from_hours(24);
+const WAIT_MAX: Duration = Duration::from_hours(24);
 
 /// The type of an answer that goes on: a line of JSON for each event.
-const STREAM_TYPE: &str = "application/x-ndjson";
+const STREAM_CONTENT_TYPE: &str = "application/x-ndjson";
 /// The beginning of a node's answer to a request without TLS on a port with it.
-const ONLY_TLS: &str = "this port speaks only TLS";
+const TLS_ONLY_PREFIX: &str = "this port speaks only TLS";
 /// The beginning of the page at the root of the address for clients.
-const WELCOME: &str = "This is a node of Orbweb";
+const WELCOME_PAGE_PREFIX: &str = "This is a node of Orbweb";
 
 #[derive(Args, Debug, Default)]
 pub(super) struct TargetFlags {
@@ -62,7 +62,7 @@ struct ReplyError {
 
 impl TargetFlags {
     /// Whether the caller names a node and no configuration, which may then be one of another machine.
-    pub(super) fn is_elsewhere(&self) -> bool {
+    pub(super) fn is_node_without_config(&self) -> bool {
         self.node.is_some() && self.file.config.is_none()
     }
 
@@ -71,17 +71,17 @@ impl TargetFlags {
         &self.file
     }
 
-    pub(super) fn target(&self, around: &Surroundings) -> anyhow::Result<ApiClient> {
+    pub(super) fn api_client(&self, env: &ProcessEnv) -> anyhow::Result<ApiClient> {
         // A caller that names the node doesn't need a valid configuration.
-        let config = match (self.file.load(around), &self.node, &self.file.config) {
+        let config = match (self.file.load(env), &self.node, &self.file.config) {
             (Ok(config), ..) => config,
             (Err(_), Some(_), None) => crate::config::Config::default(),
             (Err(error), ..) => return Err(error),
         };
-        let own = || {
+        let local_url = || {
             // Operators who have a listener of their own connect without TLS.
-            let secured = config.client.tls.cert.is_some() && config.admin_listen.is_none();
-            let scheme = if secured { "https" } else { "http" };
+            let uses_tls = config.client.tls.cert.is_some() && config.admin_listen.is_none();
+            let scheme = if uses_tls { "https" } else { "http" };
             let mut listen = config.admin_listen.unwrap_or(config.listen);
             if listen.ip().is_unspecified() {
                 listen.set_ip(match listen.is_ipv4() {
@@ -95,7 +95,7 @@ impl TargetFlags {
         let key = self.api_key.clone().or(configured);
         match &self.node {
             Some(url) => ApiClient::new(url, key),
-            None => Ok(ApiClient::trusting(trust::any(), own(), key)),
+            None => Ok(ApiClient::with_tls(tls::accept_any(), local_url(), key)),
         }
     }
 }
@@ -105,16 +105,16 @@ impl ApiClient {
     pub(super) fn new(url: &str, key: Option<String>) -> anyhow::Result<Self> {
         let url = url.trim_end_matches('/');
         if url.starts_with("https://") {
-            return Ok(Self::trusting(trust::authorities()?, url.to_owned(), key));
+            return Ok(Self::with_tls(tls::system_tls_config()?, url.to_owned(), key));
         }
         let url = if url.starts_with("http://") { url.to_owned() } else { format!("http://{url}") };
-        Ok(Self::trusting(trust::none(), url, key))
+        Ok(Self::with_tls(tls::reject_all(), url, key))
     }
 
-    fn trusting(tls: TlsConfig, url: String, key: Option<String>) -> Self {
+    fn with_tls(tls: TlsConfig, url: String, key: Option<String>) -> Self {
         let config = Agent::config_builder()
             .tls_config(tls)
-            .timeout_global(Some(ANSWER_TIMEOUT))
+            .timeout_global(Some(REQUEST_TIMEOUT))
             .http_status_as_error(false)
             .proxy(None);
         Self { url, key, agent: config.build().into() }
@@ -130,33 +130,36 @@ impl ApiClient {
 
     /// Whether the node is ready; needs no key.
     pub(super) fn readiness(&self) -> anyhow::Result<Readiness> {
-        self.readiness_within(ANSWER_TIMEOUT)
+        self.readiness_with_timeout(REQUEST_TIMEOUT)
     }
 
     /// The same for a caller that has less time.
-    pub(super) fn readiness_within(&self, within: Duration) -> anyhow::Result<Readiness> {
+    pub(super) fn readiness_with_timeout(&self, time_limit: Duration) -> anyhow::Result<Readiness> {
         let request = self.agent.get(format!("{}/readyz", self.url));
         let mut response = request
             .config()
-            .timeout_global(Some(within.min(ANSWER_TIMEOUT)))
+            .timeout_global(Some(time_limit.min(REQUEST_TIMEOUT)))
             .build()
             .call()
-            .map_err(trust::in_words)
+            .map_err(tls::explain_error)
             .with_context(|| format!("{} does not answer", self.url))?;
-        self.read(&mut response)
+        self.parse_response(&mut response)
     }
 
     /// Reads an answer of the API, or says what else is at the address.
-    fn read<T: DeserializeOwned>(&self, response: &mut Response<Body>) -> anyhow::Result<T> {
+    fn parse_response<T: DeserializeOwned>(
+        &self,
+        response: &mut Response<Body>,
+    ) -> anyhow::Result<T> {
         let url = &self.url;
         let text = response.body_mut().read_to_string();
         let text = text.with_context(|| format!("{url} answers with something else than text"))?;
         match serde_json::from_str(&text) {
-            Ok(answer) => Ok(answer),
-            Err(_) if text.starts_with(ONLY_TLS) => {
+            Ok(value) => Ok(value),
+            Err(_) if text.starts_with(TLS_ONLY_PREFIX) => {
                 bail!("{url} speaks TLS: ask {}", url.replacen("http", "https", 1))
             }
-            Err(_) if self.welcomes_clients() => bail!(
+            Err(_) if self.serves_welcome_page() => bail!(
                 "{url} is the address for clients of an Orbweb node, which answers commands elsewhere: ask the address in its `admin_listen`"
             ),
             Err(_) => bail!("{url} is not an Orbweb node"),
@@ -164,10 +167,10 @@ impl ApiClient {
     }
 
     /// Whether the page is there by which a node greets people.
-    fn welcomes_clients(&self) -> bool {
+    fn serves_welcome_page(&self) -> bool {
         let page = self.agent.get(format!("{}/", self.url)).call();
         let text = page.and_then(|mut page| page.body_mut().read_to_string());
-        text.is_ok_and(|text| text.starts_with(WELCOME))
+        text.is_ok_and(|text| text.starts_with(WELCOME_PAGE_PREFIX))
     }
 
     /// Calls a method of the API.
@@ -176,13 +179,13 @@ impl ApiClient {
         method: &str,
         body: &impl Serialize,
     ) -> anyhow::Result<T> {
-        self.call_within(ANSWER_TIMEOUT, method, body)
+        self.call_with_timeout(REQUEST_TIMEOUT, method, body)
     }
 
     /// Calls a method whose answer may take long.
-    pub(super) fn call_within<T: DeserializeOwned>(
+    pub(super) fn call_with_timeout<T: DeserializeOwned>(
         &self,
-        within: Duration,
+        time_limit: Duration,
         method: &str,
         body: &impl Serialize,
     ) -> anyhow::Result<T> {
@@ -190,14 +193,14 @@ impl ApiClient {
         let request = self.agent.post(format!("{}/api/{method}", self.url));
         let mut response = request
             .config()
-            .timeout_global(Some(within))
+            .timeout_global(Some(time_limit))
             .build()
             .header("x-api-key", key)
             .header("content-type", "application/json")
             .send(&serde_json::to_vec(body)?[..])
-            .map_err(trust::in_words)
+            .map_err(tls::explain_error)
             .with_context(|| format!("{} does not answer", self.url))?;
-        self.result(self.read(&mut response)?)
+        self.unwrap_reply(self.parse_response(&mut response)?)
     }
 
     /// Asks for an answer that goes on until one side ends it.
@@ -211,18 +214,21 @@ impl ApiClient {
         let mut response = request
             .config()
             .timeout_global(None)
-            .timeout_connect(Some(ANSWER_TIMEOUT))
-            .timeout_recv_response(Some(ANSWER_TIMEOUT))
+            .timeout_connect(Some(REQUEST_TIMEOUT))
+            .timeout_recv_response(Some(REQUEST_TIMEOUT))
             .build()
             .header("x-api-key", self.key()?)
             .call()
-            .map_err(trust::in_words)
+            .map_err(tls::explain_error)
             .with_context(|| format!("{} does not answer", self.url))?;
-        let kind = response.headers().get("content-type").and_then(|kind| kind.to_str().ok());
-        if kind == Some(STREAM_TYPE) {
+        let content_type = response
+            .headers()
+            .get("content-type")
+            .and_then(|content_type| content_type.to_str().ok());
+        if content_type == Some(STREAM_CONTENT_TYPE) {
             return Ok(response.into_body().into_reader());
         }
-        self.result::<Value>(self.read(&mut response)?)?;
+        self.unwrap_reply::<Value>(self.parse_response(&mut response)?)?;
         bail!("{} answers `{method}` with something else than a stream", self.url)
     }
 
@@ -230,7 +236,7 @@ impl ApiClient {
         self.key.as_deref().context("the API needs a key: --api-key, ORBWEB_API_KEY or `api.keys`")
     }
 
-    fn result<T>(&self, reply: ApiReply<T>) -> anyhow::Result<T> {
+    fn unwrap_reply<T>(&self, reply: ApiReply<T>) -> anyhow::Result<T> {
         match reply {
             ApiReply { error: Some(error), .. } => bail!("{}: {}", self.url, error.message),
             ApiReply { result: Some(result), .. } => Ok(result),
@@ -245,8 +251,8 @@ pub(super) fn is_timeout(error: &anyhow::Error) -> bool {
 }
 
 /// Reads how long a command is to wait.
-pub(super) fn patience(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    let longest = humantime::format_duration(PATIENCE_MAX);
-    if time <= PATIENCE_MAX { Ok(time) } else { Err(format!("at most {longest} is allowed")) }
+pub(super) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let max = humantime::format_duration(WAIT_MAX);
+    if duration <= WAIT_MAX { Ok(duration) } else { Err(format!("at most {max} is allowed")) }
 }

@@ -12,11 +12,11 @@ use super::*;
 use crate::peers::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
 
 #[expect(clippy::duplicate_mod, reason = "the tests of `node` make certificates by it, too")]
-#[path = "../peers/tests/authority.rs"]
-mod authority;
+#[path = "../peers/tests/ca.rs"]
+mod ca;
 mod config;
 mod doctor;
-mod leaving;
+mod drain;
 mod manual;
 mod missing_values;
 mod token;
@@ -25,30 +25,30 @@ const HMAC: &str = "0123456789abcdef0123456789abcdef";
 
 /// Runs a command, and returns its exit code and output, or its error.
 fn orbweb(line: &str) -> Result<(ExitCode, String), String> {
-    orbweb_in(&[], line)
+    orbweb_with_env(&[], line)
 }
 
-fn orbweb_in(environment: &[(&str, &str)], line: &str) -> Result<(ExitCode, String), String> {
+fn orbweb_with_env(environment: &[(&str, &str)], line: &str) -> Result<(ExitCode, String), String> {
     let environment = environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
-    let around = Surroundings { environment: environment.collect(), host: "web-1".to_owned() };
-    let words = ["orbweb"].into_iter().chain(line.split_whitespace());
-    let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
+    let env = ProcessEnv { environment: environment.collect(), hostname: "web-1".to_owned() };
+    let args = ["orbweb"].into_iter().chain(line.split_whitespace());
+    let cli = Cli::try_parse_from(args).map_err(|error| error.to_string())?;
     let mut out = Vec::new();
-    let code = execute(cli, &around, &mut out).map_err(|error| format!("{error:#}"))?;
+    let code = execute(cli, &env, &mut out).map_err(|error| format!("{error:#}"))?;
     Ok((code, String::from_utf8(out).expect("text")))
 }
 
-fn file(text: &str) -> tempfile::NamedTempFile {
+fn temp_file(text: &str) -> tempfile::NamedTempFile {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(text.as_bytes()).expect("a writable file");
     file
 }
 
 /// A node that gives these answers at these paths, and refuses wrong keys.
-fn node(answers: &[(&str, u16, Value)]) -> SocketAddr {
+fn fake_node(responses: &[(&str, u16, Value)]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
-    let answers: BTreeMap<String, (u16, String)> = answers
+    let responses: BTreeMap<String, (u16, String)> = responses
         .iter()
         .map(|(path, status, body)| ((*path).to_owned(), (*status, body.to_string())))
         .collect();
@@ -65,8 +65,9 @@ fn node(answers: &[(&str, u16, Value)]) -> SocketAddr {
             let unknown = (404, "{}".to_owned());
             let denied =
                 (401, json!({"error": {"code": 101, "message": "unauthorized"}}).to_string());
-            let open = !path.starts_with("/api") || request.contains("x-api-key: right");
-            let (status, body) = if open { answers.get(path).unwrap_or(&unknown) } else { &denied };
+            let is_authorized = !path.starts_with("/api") || request.contains("x-api-key: right");
+            let (status, body) =
+                if is_authorized { responses.get(path).unwrap_or(&unknown) } else { &denied };
             let length = body.len();
             let head = format!(
                 "HTTP/1.1 {status} x\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
@@ -93,7 +94,7 @@ fn ready() -> (&'static str, u16, Value) {
 }
 
 #[test]
-fn flags_belong_to_serve_with_and_without_its_name() {
+fn serve_flags_work_with_and_without_the_subcommand() {
     for line in ["--join a --dev", "serve --join a --dev"] {
         let error = orbweb(line).expect_err("there is no secret");
         assert!(
@@ -108,41 +109,41 @@ fn flags_belong_to_serve_with_and_without_its_name() {
 }
 
 #[test]
-fn the_greeting_says_where_to_connect() {
+fn the_banner_shows_where_to_connect() {
     let config =
         |line: &str| match Cli::try_parse_from(["orbweb"].into_iter().chain(line.split(' '))) {
-            Ok(cli) => cli.serve.load(&Surroundings::default()).expect("a sound configuration"),
+            Ok(cli) => cli.serve.load(&ProcessEnv::default()).expect("a sound configuration"),
             Err(error) => panic!("{error}"),
         };
-    let alone = serve::greeting(&config("--name n1 --dev"));
+    let standalone = serve::banner(&config("--name n1 --dev"));
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(
-        alone,
+        standalone,
         format!(
             "Orbweb {version}, node n1\n  clients  ws://127.0.0.1:8000/connection/websocket\n  \
              API      http://127.0.0.1:8000/api (closed: no `api.keys`)\n  \
              demo     http://127.0.0.1:8000/demo\n  peers    none: a node alone\n"
         )
     );
-    let meshed =
-        serve::greeting(&config("--secret-file x --join a --join b:1 --listen 127.0.0.1:0"));
+    let clustered =
+        serve::banner(&config("--secret-file x --join a --join b:1 --listen 127.0.0.1:0"));
     assert!(
-        meshed.contains("a free port")
-            && meshed.contains("0.0.0.0:7400 (UDP), joining a:7400, b:1")
+        clustered.contains("a free port")
+            && clustered.contains("0.0.0.0:7400 (UDP), joining a:7400, b:1")
     );
 }
 
 #[test]
 fn secrets_are_32_random_bytes() {
-    let draw = || orbweb("secret").expect("a secret").1;
-    let (one, other) = (draw(), draw());
+    let generate = || orbweb("secret").expect("a secret").1;
+    let (one, other) = (generate(), generate());
     assert_eq!(STANDARD.decode(one.trim()).expect("base64").len(), 32);
     assert_ne!(one, other);
 }
 
 #[test]
 fn tokens_carry_their_claims_and_are_signed() {
-    let config = file(&format!("[token]\nhmac_secret = \"{HMAC}\""));
+    let config = temp_file(&format!("[token]\nhmac_secret = \"{HMAC}\""));
     let path = config.path().display();
     let line = format!(
         "token --config {path} --user alice --ttl 5m --info {{\"n\":1}} --channel a --channel b"
@@ -164,13 +165,13 @@ fn tokens_need_a_secret() {
     let error = orbweb("token --user alice").expect_err("no secret");
     assert!(error.contains("`token.hmac_secret` is not set"), "{error}");
     let secret = [("ORBWEB_TOKEN_HMAC_SECRET", HMAC)];
-    assert!(orbweb_in(&secret, "token --user alice").is_ok());
-    let error = orbweb_in(&secret, "token --user alice --info {").expect_err("no JSON");
+    assert!(orbweb_with_env(&secret, "token --user alice").is_ok());
+    let error = orbweb_with_env(&secret, "token --user alice --info {").expect_err("no JSON");
     assert!(error.contains("--info is not JSON"), "{error}");
-    let (key, short) = (file(&format!("{HMAC}\r\n")), file("short"));
+    let (key, short) = (temp_file(&format!("{HMAC}\r\n")), temp_file("short"));
     let from = |key: &tempfile::NamedTempFile| {
         let path = key.path().to_str().expect("UTF-8");
-        orbweb_in(&[("ORBWEB_TOKEN_HMAC_SECRET_FILE", path)], "token --user alice")
+        orbweb_with_env(&[("ORBWEB_TOKEN_HMAC_SECRET_FILE", path)], "token --user alice")
     };
     assert!(from(&key).is_ok());
     assert!(from(&short).expect_err("a short key").contains("at least 32 bytes"));
@@ -178,13 +179,13 @@ fn tokens_need_a_secret() {
 
 #[test]
 fn health_checks_need_no_key() {
-    let up = node(&[ready()]);
+    let up = fake_node(&[ready()]);
     let (code, text) = orbweb(&format!("status --ready --node {up}")).expect("an answer");
     assert_eq!((code, text), (ExitCode::SUCCESS, format!("http://{up} is ready\n")));
     let (code, text) = orbweb(&format!("status --node {up}")).expect("an answer");
     assert!(code == ExitCode::SUCCESS && text.contains("give a key"));
-    let why = json!({"ready": false, "reasons": ["no link to a peer yet", "joining"]});
-    let joining = node(&[("/readyz", 503, why)]);
+    let not_ready = json!({"ready": false, "reasons": ["no link to a peer yet", "joining"]});
+    let joining = fake_node(&[("/readyz", 503, not_ready)]);
     let (code, text) = orbweb(&format!("status --ready --node {joining}")).expect("an answer");
     assert_eq!(code, ExitCode::FAILURE);
     assert_eq!(text, format!("http://{joining} is not ready: no link to a peer yet; joining\n"));
@@ -194,8 +195,9 @@ fn health_checks_need_no_key() {
 fn status_shows_the_version_of_each_node_during_an_upgrade() {
     let mut nodes = [report("n1", "up", "aa"), report("n2", "up", "aa")];
     nodes[1]["version"] = env!("CARGO_PKG_VERSION").into();
-    let asked = node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
-    let (code, text) = orbweb(&format!("status --node {asked} --api-key right")).expect("a table");
+    let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
+    let (code, text) =
+        orbweb(&format!("status --node {address} --api-key right")).expect("a table");
     assert_eq!(code, ExitCode::SUCCESS);
     // Releases up to 0.3 report 0.1.0.
     for (name, version) in [("n1", "0.1.0"), ("n2", env!("CARGO_PKG_VERSION"))] {
@@ -204,13 +206,13 @@ fn status_shows_the_version_of_each_node_during_an_upgrade() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_an_error() {
+fn a_node_that_does_not_respond_is_an_error() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = free.local_addr().expect("bound");
     drop(free);
     let error = orbweb(&format!("status --node {address}")).expect_err("nobody is there");
     assert!(error.contains("does not answer"), "{error}");
-    let other = node(&[("/readyz", 200, json!("hello"))]);
+    let other = fake_node(&[("/readyz", 200, json!("hello"))]);
     let error = orbweb(&format!("status --node {other}")).expect_err("not one of ours");
     assert!(error.contains("is not an Orbweb node"), "{error}");
 }
@@ -222,11 +224,11 @@ fn status_shows_nodes_and_where_they_disagree() {
     let mut silent = report("n3", "silent", "");
     silent["link_versions"] = json!({});
     let nodes = json!([report("n1", "up", "aa"), mixed, silent]);
-    let asked = node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
+    let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
     let (code, text) =
-        orbweb(&format!("status --node {asked} --api-key right")).expect("an answer");
+        orbweb(&format!("status --node {address} --api-key right")).expect("an answer");
     assert_eq!(code, ExitCode::SUCCESS);
-    let text = text.replace(&format!("http://{asked} is ready\n"), "");
+    let text = text.replace(&format!("http://{address} is ready\n"), "");
     assert_eq!(
         text,
         "\
@@ -239,36 +241,41 @@ warning: nodes disagree on the view, so some are out of touch: n1 / node-2
 "
     );
     let key = [("ORBWEB_API_KEYS", "right-and-long-enough,other-and-long-enough")];
-    let (_, text) = orbweb_in(&key, &format!("status --json --node {asked}")).expect("an answer");
-    let whole: Value = serde_json::from_str(&text).expect("JSON");
-    assert_eq!((&whole["ready"], &whole["views_agree"]), (&json!(true), &json!(false)));
-    assert_eq!(whole["nodes"], nodes);
-    let keys = file("# of the shop\nright-and-long-enough\n");
+    let (_, text) =
+        orbweb_with_env(&key, &format!("status --json --node {address}")).expect("an answer");
+    let document: Value = serde_json::from_str(&text).expect("JSON");
+    assert_eq!((&document["ready"], &document["views_agree"]), (&json!(true), &json!(false)));
+    assert_eq!(document["nodes"], nodes);
+    let keys = temp_file("# of the shop\nright-and-long-enough\n");
     let key = [("ORBWEB_API_KEYS_FILE", keys.path().to_str().expect("UTF-8"))];
     assert!(
-        orbweb_in(&key, &format!("status --node {asked}")).expect("an answer").1.contains("n3")
+        orbweb_with_env(&key, &format!("status --node {address}"))
+            .expect("an answer")
+            .1
+            .contains("n3")
     );
-    let error = orbweb(&format!("status --node {asked} --api-key wrong")).expect_err("a wrong key");
+    let error =
+        orbweb(&format!("status --node {address} --api-key wrong")).expect_err("a wrong key");
     assert!(error.contains("unauthorized"), "{error}");
 }
 
 #[test]
-fn status_warns_of_fewer_copies() {
-    let mut short = report("n1", "up", "aa");
-    short["serving"] = "degraded".into();
-    short["slots_under_replicated"] = 7.into();
-    short["missing"] = json!(["n2", "n4"]); // n2 is back, but not yet up
+fn status_warns_of_missing_replicas() {
+    let mut degraded = report("n1", "up", "aa");
+    degraded["serving"] = "degraded".into();
+    degraded["slots_under_replicated"] = 7.into();
+    degraded["missing"] = json!(["n2", "n4"]); // n2 is back, but not yet up
     let mut repairing = report("n2", "up", "aa");
     repairing["slots_under_replicated"] = 9.into();
     repairing["slots_unrepaired"] = 2.into();
-    let mut astray = report("n3", "up", "aa");
-    astray["slots_astray"] = 5.into();
-    for (node, copies) in [(&mut short, 3), (&mut repairing, 2), (&mut astray, 3)] {
+    let mut orphaned = report("n3", "up", "aa");
+    orphaned["slots_astray"] = 5.into();
+    for (node, copies) in [(&mut degraded, 3), (&mut repairing, 2), (&mut orphaned, 3)] {
         node["copies_set"] = copies.into();
     }
-    let nodes = json!([short, repairing, astray]);
-    let asked = node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
-    let (_, text) = orbweb(&format!("status --node {asked} --api-key right")).expect("an answer");
+    let nodes = json!([degraded, repairing, orphaned]);
+    let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
+    let (_, text) = orbweb(&format!("status --node {address} --api-key right")).expect("an answer");
     let (_, warnings) = text.split_once("warning: ").expect("a warning");
     assert_eq!(
         warnings,
@@ -282,27 +289,27 @@ fn status_warns_of_fewer_copies() {
 }
 
 #[test]
-fn owner_shows_where_a_key_lives() {
+fn owner_shows_the_slot_and_nodes_of_a_key() {
     let n = |name: &str| json!({"name": name, "incarnation": "1a2b3c4d000000000000000000000001"});
-    let located = json!({"slot": 5808, "owner": n("n1"), "successors": [n("n2"), n("n3")]});
-    let asked = node(&[("/api/owner", 200, json!({"result": located}))]);
-    let line = format!("owner alice --node {asked} --api-key right");
+    let location = json!({"slot": 5808, "owner": n("n1"), "successors": [n("n2"), n("n3")]});
+    let address = fake_node(&[("/api/owner", 200, json!({"result": location}))]);
+    let line = format!("owner alice --node {address} --api-key right");
     let (_, text) = orbweb(&line).expect("an answer");
     assert_eq!(
         text,
         "slot        5808\nowner       n1@1a2b3c4d\nsuccessors  n2@1a2b3c4d, n3@1a2b3c4d\n"
     );
     let (_, text) = orbweb(&format!("{line} --json")).expect("an answer");
-    assert_eq!(serde_json::from_str::<Value>(&text).expect("JSON"), located);
-    let error = orbweb(&format!("owner alice --node {asked}")).expect_err("no key");
+    assert_eq!(serde_json::from_str::<Value>(&text).expect("JSON"), location);
+    let error = orbweb(&format!("owner alice --node {address}")).expect_err("no key");
     assert!(error.contains("needs a key"), "{error}");
 }
 
 #[test]
-fn the_demo_takes_a_time_and_a_number() {
+fn the_demo_accepts_a_duration_and_a_node_count() {
     assert!(Cli::try_parse_from(["orbweb", "demo", "--nodes", "5", "--for", "30s"]).is_ok());
-    for wrong in [["--nodes", "0"], ["--nodes", "21"], ["--for", "soon"]] {
-        let line = ["orbweb", "demo"].into_iter().chain(wrong);
-        assert!(Cli::try_parse_from(line).is_err(), "{wrong:?} was accepted");
+    for invalid in [["--nodes", "0"], ["--nodes", "21"], ["--for", "soon"]] {
+        let line = ["orbweb", "demo"].into_iter().chain(invalid);
+        assert!(Cli::try_parse_from(line).is_err(), "{invalid:?} was accepted");
     }
 }

@@ -12,9 +12,9 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::flags::ConfigFlag;
-use crate::cli::Exit;
+use crate::cli::CommandResult;
 use crate::config::token_key::Algorithm;
-use crate::config::{Config, ConfigError, SecretText, Surroundings, TokenKey};
+use crate::config::{Config, ConfigError, ProcessEnv, SecretString, TokenKey};
 use crate::gateway::token::SigningKey;
 use crate::reading;
 
@@ -50,7 +50,7 @@ pub(super) struct TokenFlags {
     #[arg(long, value_name = "JSON")]
     claims: Option<String>,
     /// The algorithm of the signature [default: that of the first secret in the configuration]
-    #[arg(long, value_name = "NAME", value_parser = algorithm)]
+    #[arg(long, value_name = "NAME", value_parser = parse_algorithm)]
     algorithm: Option<Algorithm>,
     /// A file with the private key (PEM) that signs [default: a secret of the configuration]
     #[arg(long, value_name = "FILE", requires = "algorithm")]
@@ -69,15 +69,15 @@ enum TokenCommand {
 /// The claims of a token by their names, as they stand in it.
 type ClaimMap = BTreeMap<String, Box<RawValue>>;
 
-pub(super) fn token(flags: &TokenFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
+pub(super) fn token(flags: &TokenFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     if let Some(TokenCommand::Check(flags)) = &flags.command {
-        return check::check(flags, around, out);
+        return check::check(flags, env, out);
     }
-    let config = settings(&flags.file, around)?;
-    let claims = claims(flags, &config, now()?)?;
+    let config = load_token_config(&flags.file, env)?;
+    let claims = build_claims(flags, &config, now()?)?;
     let (key, id) = match &flags.key_file {
         Some(file) => (private_key(file, flags.algorithm)?, None),
-        None => secret(&config, flags.algorithm, claims.contains_key("channel"))?,
+        None => find_secret(&config, flags.algorithm, claims.contains_key("channel"))?,
     };
     let token = key.sign(flags.key_id.as_deref().or(id.as_deref()), &claims)?;
     writeln!(out, "{token}")?;
@@ -85,8 +85,8 @@ pub(super) fn token(flags: &TokenFlags, around: &Surroundings, out: &mut dyn Wri
 }
 
 /// The claims that the flags ask for. Those of `--claims` count first.
-fn claims(flags: &TokenFlags, config: &Config, now: u64) -> anyhow::Result<ClaimMap> {
-    let usual = json!({
+fn build_claims(flags: &TokenFlags, config: &Config, now: u64) -> anyhow::Result<ClaimMap> {
+    let standard = json!({
         "sub": flags.user,
         "iat": now,
         "exp": now.saturating_add(flags.ttl.as_secs()),
@@ -96,28 +96,28 @@ fn claims(flags: &TokenFlags, config: &Config, now: u64) -> anyhow::Result<Claim
         "channels": Some(&flags.channels).filter(|channels| !channels.is_empty()),
         "channel": flags.subscribe,
     });
-    let mut claims: ClaimMap = serde_json::from_str(&usual.to_string())?;
+    let mut claims: ClaimMap = serde_json::from_str(&standard.to_string())?;
     claims.retain(|_, value| value.get() != "null");
     if let Some(info) = &flags.info {
         let info = serde_json::from_str(info).context("--info is not JSON")?;
         claims.insert("info".to_owned(), info);
     }
-    if let Some(more) = &flags.claims {
-        let more: ClaimMap = serde_json::from_str(more)
+    if let Some(extra) = &flags.claims {
+        let extra: ClaimMap = serde_json::from_str(extra)
             .context("--claims is not a JSON object, such as {\"meta\": {\"plan\": \"free\"}}")?;
-        claims.extend(more);
+        claims.extend(extra);
     }
     Ok(claims)
 }
 
-fn algorithm(name: &str) -> Result<Algorithm, String> {
+fn parse_algorithm(name: &str) -> Result<Algorithm, String> {
     let names = || Algorithm::ALL.iter().map(|it| it.name()).collect::<Vec<_>>().join(", ");
-    Algorithm::of(name).ok_or_else(|| format!("it must be one of {}", names()))
+    Algorithm::from_name(name).ok_or_else(|| format!("it must be one of {}", names()))
 }
 
 /// The configuration with all keys of tokens.
-fn settings(file: &ConfigFlag, around: &Surroundings) -> anyhow::Result<Config> {
-    let mut config = file.settings(around)?;
+fn load_token_config(file: &ConfigFlag, env: &ProcessEnv) -> anyhow::Result<Config> {
+    let mut config = file.load_without_secrets(env)?;
     let read = config.read_token_secret().and_then(|()| config.read_token_keys());
     read.map_err(|problem| ConfigError::Invalid(vec![problem]))?;
     Ok(config)
@@ -133,28 +133,29 @@ fn private_key(file: &Path, algorithm: Option<Algorithm>) -> anyhow::Result<Sign
     let text = read.and_then(|bytes| Ok(String::from_utf8(bytes)?));
     let text = text.with_context(|| format!("cannot read {}", file.display()))?;
     let algorithm = algorithm.context("--key-file needs --algorithm")?;
-    SigningKey::read(algorithm, text.trim()).with_context(|| file.display().to_string())
+    SigningKey::parse(algorithm, text.trim()).with_context(|| file.display().to_string())
 }
 
-/// The first secret of the configuration that fits, with its id. `subscribes`: it is for a subscription token.
-fn secret(
+/// The first secret of the configuration that fits, with its id. `for_subscription`: it is for a subscription token.
+fn find_secret(
     config: &Config,
     wanted: Option<Algorithm>,
-    subscribes: bool,
+    for_subscription: bool,
 ) -> anyhow::Result<(SigningKey, Option<String>)> {
-    let fits = |algorithm| wanted.is_none_or(|wanted| wanted == algorithm);
-    if let Some(secret) = config.token.hmac_secret.as_ref().filter(|_| fits(Algorithm::Hs256)) {
-        return Ok((SigningKey::read(Algorithm::Hs256, secret.expose())?, None));
+    let is_wanted = |algorithm| wanted.is_none_or(|wanted| wanted == algorithm);
+    if let Some(secret) = config.token.hmac_secret.as_ref().filter(|_| is_wanted(Algorithm::Hs256))
+    {
+        return Ok((SigningKey::parse(Algorithm::Hs256, secret.expose())?, None));
     }
-    let may_sign = |key: &&TokenKey| subscribes || key.purpose.is_none();
+    let may_sign = |key: &&TokenKey| for_subscription || key.purpose.is_none();
     let mut keys =
-        config.token.keys.iter().filter(|key| key.algorithm.has_secret()).filter(may_sign);
-    if let Some(key) = keys.find(|key| fits(key.algorithm)) {
-        let secret = key.key.as_ref().map_or("", SecretText::expose);
-        return Ok((SigningKey::read(key.algorithm, secret)?, key.id.clone()));
+        config.token.keys.iter().filter(|key| key.algorithm.is_symmetric()).filter(may_sign);
+    if let Some(key) = keys.find(|key| is_wanted(key.algorithm)) {
+        let secret = key.key.as_ref().map_or("", SecretString::expose);
+        return Ok((SigningKey::parse(key.algorithm, secret)?, key.id.clone()));
     }
     match wanted {
-        Some(algorithm) if !algorithm.has_secret() => {
+        Some(algorithm) if !algorithm.is_symmetric() => {
             bail!(
                 "a node has only the public half of such a key: give the private one by --key-file"
             )

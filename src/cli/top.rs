@@ -14,22 +14,22 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use super::demo::keys::KeyPresses;
-use super::target::{ApiClient, TargetFlags, patience};
-use crate::api::question::ClusterEvent;
+use super::target::{ApiClient, TargetFlags, parse_wait_duration};
+use crate::api::cluster_query::ClusterEvent;
 use crate::api::{ClusterEvents, ClusterStatus, NodeReport, Top};
-use crate::cli::Exit;
-use crate::config::Surroundings;
+use crate::cli::CommandResult;
+use crate::config::ProcessEnv;
 
 mod screen;
 
 use screen::Screen;
 
 /// Shortest pause between two questions.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Lines and columns of what is printed once.
-const WHOLE: (usize, usize) = (usize::MAX, 100);
+const ONCE_SIZE: (usize, usize) = (usize::MAX, 100);
 /// Lines and columns of a terminal that doesn't tell its size.
-const SIZE: (usize, usize) = (40, 100);
+const DEFAULT_TERMINAL_SIZE: (usize, usize) = (40, 100);
 
 #[derive(Args, Debug)]
 pub(super) struct TopFlags {
@@ -45,7 +45,7 @@ pub(super) struct TopFlags {
     #[arg(long, value_name = "COLUMN", default_value = "name")]
     sort: Column,
     /// Pause between two questions
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_wait_duration)]
     every: Duration,
 }
 
@@ -67,11 +67,11 @@ enum Column {
 impl Column {
     fn next(self) -> Self {
         let all = Self::value_variants();
-        let at = all.iter().position(|column| *column == self).unwrap_or(0);
-        all[(at + 1) % all.len()]
+        let index = all.iter().position(|column| *column == self).unwrap_or(0);
+        all[(index + 1) % all.len()]
     }
 
-    fn word(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Name => "name",
             Self::Clients => "clients",
@@ -83,82 +83,82 @@ impl Column {
 
     fn sort(self, nodes: &mut [NodeReport]) {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let size = |node: &NodeReport| match self {
+        let sort_key = |node: &NodeReport| match self {
             Self::Name => 0,
             Self::Clients => node.connections,
             Self::Messages => node.messages_per_s.unwrap_or(0),
             Self::Memory => node.memory_bytes.unwrap_or(0),
             Self::Slots => node.slots_owned.into(),
         };
-        nodes.sort_by_key(|node| std::cmp::Reverse(size(node)));
+        nodes.sort_by_key(|node| std::cmp::Reverse(sort_key(node)));
     }
 }
 
 /// All that is shown, and the JSON for scripts.
 #[derive(Serialize, Debug)]
-struct Look {
+struct Overview {
     nodes: Vec<NodeReport>,
     top: Top,
     events: Vec<ClusterEvent>,
 }
 
-impl Look {
-    fn ask(target: &ApiClient) -> anyhow::Result<Self> {
-        let nothing = json!({});
+impl Overview {
+    fn fetch(client: &ApiClient) -> anyhow::Result<Self> {
+        let no_params = json!({});
         Ok(Self {
-            nodes: target.call::<ClusterStatus>("status", &nothing)?.nodes,
-            top: target.call("top", &nothing)?,
-            events: target.call::<ClusterEvents>("cluster_events", &nothing)?.events,
+            nodes: client.call::<ClusterStatus>("status", &no_params)?.nodes,
+            top: client.call("top", &no_params)?,
+            events: client.call::<ClusterEvents>("cluster_events", &no_params)?.events,
         })
     }
 }
 
-pub(super) fn top(flags: &TopFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
-    let target = flags.target.target(around)?;
+pub(super) fn top(flags: &TopFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let client = flags.target.api_client(env)?;
     if flags.once {
-        let mut look = Look::ask(&target)?;
-        flags.sort.sort(&mut look.nodes);
+        let mut overview = Overview::fetch(&client)?;
+        flags.sort.sort(&mut overview.nodes);
         match flags.json {
-            true => writeln!(out, "{}", serde_json::to_string_pretty(&look)?)?,
-            false => {
-                screen::lines(&look, WHOLE).iter().try_for_each(|line| writeln!(out, "{line}"))?
-            }
+            true => writeln!(out, "{}", serde_json::to_string_pretty(&overview)?)?,
+            false => screen::render(&overview, ONCE_SIZE)
+                .iter()
+                .try_for_each(|line| writeln!(out, "{line}"))?,
         }
         return Ok(ExitCode::SUCCESS);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let watched = runtime.block_on(watch(Arc::new(target), flags.sort, flags.every));
+    let result = runtime.block_on(watch(Arc::new(client), flags.sort, flags.every));
     // A question that is still open would keep the process for some seconds.
     runtime.shutdown_background();
-    watched.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 /// Shows the cluster until somebody presses `q` or Ctrl-C.
-async fn watch(target: Arc<ApiClient>, mut sort: Column, every: Duration) -> anyhow::Result<()> {
+async fn watch(client: Arc<ApiClient>, mut sort: Column, interval: Duration) -> anyhow::Result<()> {
     // The first answer comes before the screen is cleared, so that a wrong key or address is told plainly.
-    let mut look = ask(&target).await?;
+    let mut overview = fetch(&client).await?;
     let mut keys = KeyPresses::listen()?;
     // The screen commands the terminal itself.
     let mut out = io::stdout();
     let mut screen = Screen::open(&mut out)?;
-    let mut trouble = None;
+    let mut last_error = None;
     loop {
-        sort.sort(&mut look.nodes);
-        let (rows, columns) = size();
-        let mut lines = screen::lines(&look, (rows - 1, columns));
-        let hint = format!("{}  ·  q: quit  ·  s: sorted by {}", target.url(), sort.word());
-        lines.insert(0, trouble.take().unwrap_or(hint));
+        sort.sort(&mut overview.nodes);
+        let (rows, columns) = terminal_size();
+        let mut lines = screen::render(&overview, (rows - 1, columns));
+        let hint = format!("{}  ·  q: quit  ·  s: sorted by {}", client.url(), sort.label());
+        lines.insert(0, last_error.take().unwrap_or(hint));
         screen.show(&lines, (rows, columns))?;
-        let next = Instant::now() + every.max(PAUSE_MIN);
+        let next = Instant::now() + interval.max(REFRESH_INTERVAL_MIN);
         tokio::select! {
             key = timeout_at(next, keys.next()) => match key {
                 Ok(b'q') => return Ok(()),
                 Ok(b's') => sort = sort.next(),
                 Ok(_) => {}
                 Err(_) => tokio::select! {
-                    asked = ask(&target) => match asked {
-                        Ok(new) => look = new,
-                        Err(error) => trouble = Some(format!("{error:#}")),
+                    fetched = fetch(&client) => match fetched {
+                        Ok(new) => overview = new,
+                        Err(error) => last_error = Some(format!("{error:#}")),
                     },
                     // Nobody should wait for a node that hangs.
                     _ = ctrl_c() => return Ok(()),
@@ -169,15 +169,19 @@ async fn watch(target: Arc<ApiClient>, mut sort: Column, every: Duration) -> any
     }
 }
 
-async fn ask(target: &Arc<ApiClient>) -> anyhow::Result<Look> {
-    let target = target.clone();
-    spawn_blocking(move || Look::ask(&target)).await?
+async fn fetch(client: &Arc<ApiClient>) -> anyhow::Result<Overview> {
+    let client = client.clone();
+    spawn_blocking(move || Overview::fetch(&client)).await?
 }
 
 /// Lines and columns of the terminal.
-fn size() -> (usize, usize) {
-    let size = tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 0 && size.ws_col > 0);
-    size.map_or(SIZE, |size| (size.ws_row.into(), size.ws_col.into()))
+fn terminal_size() -> (usize, usize) {
+    let window_size = tcgetwinsize(io::stdout())
+        .ok()
+        .filter(|window_size| window_size.ws_row > 0 && window_size.ws_col > 0);
+    window_size.map_or(DEFAULT_TERMINAL_SIZE, |window_size| {
+        (window_size.ws_row.into(), window_size.ws_col.into())
+    })
 }
 
 #[cfg(test)]

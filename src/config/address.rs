@@ -39,7 +39,7 @@ impl FromStr for HostPort {
         if let Ok(address) = text.parse::<SocketAddr>() {
             return Ok(Self { host: address.ip().to_string(), port: address.port() });
         }
-        if port_or_part(text).is_some() {
+        if split_ambiguous_ipv6(text).is_some() {
             return Err(AddressError);
         }
         let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
@@ -51,8 +51,8 @@ impl FromStr for HostPort {
             None => (text, MESH_PORT_DEFAULT),
         };
         let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
-        let sound = !host.is_empty() && host.len() <= HOST_BYTES_MAX && host.bytes().all(allowed);
-        if sound { Ok(Self { host: host.to_owned(), port }) } else { Err(AddressError) }
+        let valid = !host.is_empty() && host.len() <= HOST_BYTES_MAX && host.bytes().all(allowed);
+        if valid { Ok(Self { host: host.to_owned(), port }) } else { Err(AddressError) }
     }
 }
 
@@ -68,24 +68,24 @@ impl fmt::Display for HostPort {
 
 /// Splits an IPv6 address without brackets whose end looks like a port: four or five decimal digits. `fd00::1:7400`
 /// may mean port 7400 of `fd00::1`, or an address without a port.
-fn port_or_part(text: &str) -> Option<(Ipv6Addr, u16)> {
+fn split_ambiguous_ipv6(text: &str) -> Option<(Ipv6Addr, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let looks_like_port = port.len() >= 4 && !port.starts_with(['0', '+']);
     Some((host.parse().ok()?, port.parse().ok().filter(|_| looks_like_port)?))
 }
 
 /// For the message that refuses a value: how to write the IPv6 address in it that can be read in two ways.
-pub fn advice(value: &str) -> Option<String> {
-    let is_part = |c: char| c.is_ascii_hexdigit() || matches!(c, ':' | '.' | '[' | ']');
-    let mut parts = value.split(|c| !is_part(c));
-    let (part, (host, port)) = parts.find_map(|part| Some((part, port_or_part(part)?)))?;
+pub fn hint(value: &str) -> Option<String> {
+    let is_address_char = |c: char| c.is_ascii_hexdigit() || matches!(c, ':' | '.' | '[' | ']');
+    let mut parts = value.split(|c| !is_address_char(c));
+    let (part, (host, port)) = parts.find_map(|part| Some((part, split_ambiguous_ipv6(part)?)))?;
     let whole = part.parse::<Ipv6Addr>().map(|whole| format!(", or [{whole}] for that address"));
     Some(format!("write [{host}]:{port} for port {port} of {host}{}", whole.unwrap_or_default()))
 }
 
 /// Reads an IP address with an optional port.
-pub(crate) fn ip_and_port(text: &str, port_default: u16) -> Option<SocketAddr> {
-    if port_or_part(text).is_some() {
+pub(crate) fn parse_ip_and_port(text: &str, port_default: u16) -> Option<SocketAddr> {
+    if split_ambiguous_ipv6(text).is_some() {
         return None;
     }
     let with_port = text.parse::<SocketAddr>().ok();
@@ -97,8 +97,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_come_with_and_without_ports() {
-        for (text, shown) in [
+    fn hosts_parse_with_and_without_ports() {
+        for (text, displayed) in [
             ("seed", "seed:7400"),
             ("seed.example:9", "seed.example:9"),
             ("10.0.0.1", "10.0.0.1:7400"),
@@ -113,31 +113,31 @@ mod tests {
             ("fd00::1:740", "[fd00::1:740]:7400"),
             ("fd00:0:0:0:0:0:1:7400", "[fd00:0:0:0:0:0:1:7400]:7400"),
         ] {
-            assert_eq!(text.parse::<HostPort>().expect(text).to_string(), shown);
+            assert_eq!(text.parse::<HostPort>().expect(text).to_string(), displayed);
         }
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_addresses_are_rejected() {
         for text in ["", ":7400", "a b", "a:b", "a:70000", "http://a", "[::1", &"x".repeat(254)] {
             assert_eq!(text.parse::<HostPort>(), Err(AddressError), "{text:?}");
         }
     }
 
     #[test]
-    fn an_address_that_may_end_in_a_port_is_refused_with_both_readings() {
+    fn an_ambiguous_ipv6_address_is_rejected_with_both_interpretations() {
         for text in ["fd00::1:7400", "::1:17400", "1:2:3:4:5:6:7:8:7400"] {
             assert_eq!(text.parse::<HostPort>(), Err(AddressError), "{text}");
-            assert_eq!(ip_and_port(text, 1), None, "{text}");
+            assert_eq!(parse_ip_and_port(text, 1), None, "{text}");
         }
         let both =
             "write [fd00::1]:7400 for port 7400 of fd00::1, or [fd00::1:7400] for that address";
         for value in ["\"fd00::1:7400\"", r#"["n1:7400", "fd00::1:7400"]"#, "\"n1,fd00::1:7400\""] {
-            assert_eq!(advice(value).as_deref(), Some(both), "{value}");
+            assert_eq!(hint(value).as_deref(), Some(both), "{value}");
         }
-        assert_eq!(advice("\"::1:17400\"").unwrap(), "write [::1]:17400 for port 17400 of ::1");
+        assert_eq!(hint("\"::1:17400\"").unwrap(), "write [::1]:17400 for port 17400 of ::1");
         for value in ["\"a b\"", r#"["[fd00::1:7400]", "a b"]"#, "\"10.0.0.1:99999\""] {
-            assert_eq!(advice(value), None, "{value}");
+            assert_eq!(hint(value), None, "{value}");
         }
     }
 

@@ -6,9 +6,9 @@ use ring::digest::{SHA256, digest};
 use subtle::{ConditionallySelectable as _, ConstantTimeEq as _};
 use toml::{Table, Value};
 
-use super::knobs::is_plain;
-use super::secret::{MASK, SecretText};
-use super::setting::{Raw, Setting, toml_lists};
+use super::secret::{MASK, SecretString};
+use super::settings::has_only_key_chars;
+use super::value::{Raw, SettingValue, parse_toml_lists};
 
 /// Longest name of a key in bytes. Logs and metrics show it.
 const NAME_BYTES_MAX: usize = 64;
@@ -41,42 +41,42 @@ pub struct ApiKey {
     /// Its hash.
     pub hash: KeyHash,
     /// The key itself, if the operator gave it.
-    secret: Option<SecretText>,
+    secret: Option<SecretString>,
 }
 
 /// The value of `api.keys`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ApiKeys {
     /// Keys without a name, with all rights.
-    pub(super) plain: Vec<SecretText>,
+    pub(super) unnamed: Vec<SecretString>,
     named: Vec<ApiKey>,
 }
 
 impl ApiKey {
     /// A key without a name, which has all rights.
-    pub fn unnamed(secret: &SecretText) -> Self {
+    pub fn unnamed(secret: &SecretString) -> Self {
         let (rights, secret) = (ApiRight::ALL.to_vec(), secret.clone());
         Self { name: String::new(), rights, hash: hash(&secret), secret: Some(secret) }
     }
 
     /// The key that one of the given texts is.
-    pub fn among<T: AsRef<[u8]>>(
+    pub fn find_match<T: AsRef<[u8]>>(
         keys: &[Self],
-        given: impl IntoIterator<Item = T>,
+        candidate: impl IntoIterator<Item = T>,
     ) -> Option<&Self> {
         // Every hash is compared to its end, and with all keys, so that the time taken tells nothing about them.
         let mut found = u64::MAX;
-        for given in given {
-            let given = digest(&SHA256, given.as_ref());
-            for (at, key) in (0..).zip(keys) {
-                found.conditional_assign(&at, key.hash.ct_eq(given.as_ref()));
+        for candidate in candidate {
+            let candidate = digest(&SHA256, candidate.as_ref());
+            for (index, key) in (0..).zip(keys) {
+                found.conditional_assign(&index, key.hash.ct_eq(candidate.as_ref()));
             }
         }
-        usize::try_from(found).ok().and_then(|at| keys.get(at))
+        usize::try_from(found).ok().and_then(|index| keys.get(index))
     }
 
     /// The same key with one more right.
-    pub fn with(mut self, right: ApiRight) -> Self {
+    pub fn with_right(mut self, right: ApiRight) -> Self {
         if !self.rights.contains(&right) {
             self.rights.push(right);
         }
@@ -87,47 +87,50 @@ impl ApiKey {
 impl ApiKeys {
     /// Whether there is no key, so that the API is closed.
     pub fn is_empty(&self) -> bool {
-        self.plain.is_empty() && self.named.is_empty()
+        self.unnamed.is_empty() && self.named.is_empty()
     }
 
     /// The key for commands on this machine: the first that is there as a text. One with all rights comes before
     /// others.
-    pub fn first(&self) -> Option<&SecretText> {
-        let can_all = |key: &&ApiKey| ApiRight::ALL.iter().all(|right| key.rights.contains(right));
-        let with_all = self.named.iter().filter(can_all).find_map(|key| key.secret.as_ref());
-        self.plain.first().or(with_all).or_else(|| self.secrets().next())
+    pub fn first(&self) -> Option<&SecretString> {
+        let has_all_rights =
+            |key: &&ApiKey| ApiRight::ALL.iter().all(|right| key.rights.contains(right));
+        let with_all_rights =
+            self.named.iter().filter(has_all_rights).find_map(|key| key.secret.as_ref());
+        self.unnamed.first().or(with_all_rights).or_else(|| self.secrets().next())
     }
 
     /// All keys that are there as texts.
-    pub fn secrets(&self) -> impl Iterator<Item = &SecretText> {
-        self.plain.iter().chain(self.named.iter().filter_map(|key| key.secret.as_ref()))
+    pub fn secrets(&self) -> impl Iterator<Item = &SecretString> {
+        self.unnamed.iter().chain(self.named.iter().filter_map(|key| key.secret.as_ref()))
     }
 
     /// All keys, each with its name and rights.
     pub fn all(&self) -> Vec<ApiKey> {
-        self.plain.iter().map(ApiKey::unnamed).chain(self.named.iter().cloned()).collect()
+        self.unnamed.iter().map(ApiKey::unnamed).chain(self.named.iter().cloned()).collect()
     }
 
     /// Says which named key is there twice: its rights would depend on which of the two is found.
-    pub(super) fn doubled(&self) -> Option<String> {
+    pub(super) fn duplicate_error(&self) -> Option<String> {
         let all = self.all();
-        let earlier = |at: usize, key: &ApiKey| all.iter().take(at).any(|it| it.hash == key.hash);
-        let named = all.iter().enumerate().skip(self.plain.len());
-        let (_, twice) = named.into_iter().find(|(at, key)| earlier(*at, key))?;
-        let name = &twice.name;
+        let earlier =
+            |index: usize, key: &ApiKey| all.iter().take(index).any(|it| it.hash == key.hash);
+        let named = all.iter().enumerate().skip(self.unnamed.len());
+        let (_, duplicate) = named.into_iter().find(|(index, key)| earlier(*index, key))?;
+        let name = &duplicate.name;
         Some(format!(
             "`api.keys`: the secret of the key `{name}` is there twice: give each key its own, made by `orbweb secret`"
         ))
     }
 }
 
-impl From<Vec<SecretText>> for ApiKeys {
-    fn from(plain: Vec<SecretText>) -> Self {
-        Self { plain, named: Vec::new() }
+impl From<Vec<SecretString>> for ApiKeys {
+    fn from(unnamed: Vec<SecretString>) -> Self {
+        Self { unnamed, named: Vec::new() }
     }
 }
 
-fn hash(secret: &SecretText) -> KeyHash {
+fn hash(secret: &SecretString) -> KeyHash {
     let mut hash = KeyHash::default();
     hash.copy_from_slice(digest(&SHA256, secret.expose().as_bytes()).as_ref());
     hash
@@ -145,38 +148,38 @@ impl fmt::Debug for ApiKey {
 
 /// One part of the list.
 enum KeyEntry {
-    Plain(SecretText),
+    Unnamed(SecretString),
     Named(ApiKey),
 }
 
-impl Setting for KeyEntry {
+impl SettingValue for KeyEntry {
     const ALLOWED: &'static str = "a key";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
         if let Some(text) = raw.text() {
-            let secret = SecretText::new(text);
-            return is_plain(secret.expose()).then_some(Self::Plain(secret));
+            let secret = SecretString::new(text);
+            return has_only_key_chars(secret.expose()).then_some(Self::Unnamed(secret));
         }
         let Raw::Toml(Value::Table(table)) = raw else { return None };
-        ApiKey::read(table).ok().map(Self::Named)
+        ApiKey::from_table(table).ok().map(Self::Named)
     }
 
     fn show(&self) -> Option<Value> {
         Some(match self {
-            Self::Plain(secret) => return secret.show(),
-            Self::Named(key) => key.shown(),
+            Self::Unnamed(secret) => return secret.show(),
+            Self::Named(key) => key.to_masked_toml(),
         })
     }
 }
 
-impl Setting for ApiKeys {
+impl SettingValue for ApiKeys {
     const ALLOWED: &'static str = "a list of keys";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
         let mut keys = Self::default();
         for entry in Vec::<KeyEntry>::read(raw)? {
             match entry {
-                KeyEntry::Plain(secret) => keys.plain.push(secret),
+                KeyEntry::Unnamed(secret) => keys.unnamed.push(secret),
                 KeyEntry::Named(key) => keys.named.push(key),
             }
         }
@@ -184,27 +187,27 @@ impl Setting for ApiKeys {
     }
 
     fn show(&self) -> Option<Value> {
-        let plain = self.plain.iter().filter_map(Setting::show);
-        Some(Value::Array(plain.chain(self.named.iter().map(ApiKey::shown)).collect()))
+        let unnamed = self.unnamed.iter().filter_map(SettingValue::show);
+        Some(Value::Array(unnamed.chain(self.named.iter().map(ApiKey::to_masked_toml)).collect()))
     }
 }
 
 impl ApiKey {
     /// Reads a table, or says what is wrong with it, without its secret.
-    fn read(table: &Table) -> Result<Self, String> {
+    fn from_table(table: &Table) -> Result<Self, String> {
         let fields = ["name", "rights", "secret", "sha256"];
         if let Some(other) = table.keys().find(|key| !fields.contains(&key.as_str())) {
             return Err(format!("it has no field `{other}`, only `{}`", fields.join("`, `")));
         }
         let text = |field: &str| table.get(field).and_then(Value::as_str);
-        let name = text("name").filter(|name| is_name(name)).ok_or_else(|| {
+        let name = text("name").filter(|name| is_valid_name(name)).ok_or_else(|| {
             format!("`name` must be 1 to {NAME_BYTES_MAX} letters, digits, dashes and underscores")
         })?;
         let (hash, secret) = match (table.get("secret"), table.get("sha256")) {
             (Some(secret), None) => {
-                let secret = secret.as_str().filter(|secret| is_plain(secret));
+                let secret = secret.as_str().filter(|secret| has_only_key_chars(secret));
                 let secret = secret.ok_or("`secret` must be printable characters, none of them a space, a comma, a quote or a bracket")?;
-                let secret = SecretText::new(secret);
+                let secret = SecretString::new(secret);
                 (hash(&secret), Some(secret))
             }
             (None, Some(hash)) => {
@@ -218,34 +221,34 @@ impl ApiKey {
             }
             _ => return Err("it needs either `secret` or `sha256`".to_owned()),
         };
-        Ok(Self { name: name.to_owned(), rights: rights(table)?, hash, secret })
+        Ok(Self { name: name.to_owned(), rights: parse_rights(table)?, hash, secret })
     }
 
-    fn shown(&self) -> Value {
+    fn to_masked_toml(&self) -> Value {
         let rights = self.rights.iter().map(|right| right.name().into()).collect();
-        let proof = if self.secret.is_some() { "secret" } else { "sha256" };
+        let secret_field = if self.secret.is_some() { "secret" } else { "sha256" };
         let mut table = Table::new();
         table.insert("name".to_owned(), self.name.clone().into());
         table.insert("rights".to_owned(), Value::Array(rights));
-        table.insert(proof.to_owned(), MASK.into());
+        table.insert(secret_field.to_owned(), MASK.into());
         Value::Table(table)
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
 }
 
-fn rights(table: &Table) -> Result<Vec<ApiRight>, String> {
+fn parse_rights(table: &Table) -> Result<Vec<ApiRight>, String> {
     let right = |value: &Value| {
         ApiRight::ALL.into_iter().find(|right| value.as_str() == Some(right.name()))
     };
     let rights = table.get("rights").and_then(Value::as_array);
     let rights = rights.and_then(|all| all.iter().map(right).collect::<Option<Vec<_>>>());
     rights.filter(|rights| !rights.is_empty()).ok_or_else(|| {
-        let words = ApiRight::ALL.map(|right| format!("{:?}", right.name()));
-        format!("`rights` must be a list of one or more of {}", words.join(", "))
+        let names = ApiRight::ALL.map(|right| format!("{:?}", right.name()));
+        format!("`rights` must be a list of one or more of {}", names.join(", "))
     })
 }
 
@@ -254,28 +257,30 @@ fn from_hex(text: &str) -> Option<KeyHash> {
     if text.len() != 2 * hash.len() || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
-    for (at, byte) in hash.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()?;
+    for (index, byte) in hash.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(text.get(2 * index..2 * index + 2)?, 16).ok()?;
     }
     Some(hash)
 }
 
 /// For the message that refuses a list: what is wrong with the first table in it that isn't a key.
-pub(super) fn advice(raw: Raw<'_>) -> Option<String> {
+pub(super) fn hint(raw: Raw<'_>) -> Option<String> {
     let lists;
     let parts = match raw {
         Raw::Toml(value) => value.as_array()?,
         Raw::Text(text) => {
-            lists = toml_lists(text)?;
+            lists = parse_toml_lists(text)?;
             &lists
         }
     };
-    let tables = parts.iter().enumerate().filter_map(|(at, part)| Some((at, part.as_table()?)));
-    let mut wrong = tables.filter_map(|(at, table)| Some((at, table, ApiKey::read(table).err()?)));
-    let (at, table, why) = wrong.next()?;
-    let name = table.get("name").and_then(Value::as_str).filter(|name| is_name(name));
-    let key = name.map_or_else(|| format!("key {}", at + 1), |name| format!("the key `{name}`"));
-    Some(format!("{key} is wrong: {why}"))
+    let tables =
+        parts.iter().enumerate().filter_map(|(index, part)| Some((index, part.as_table()?)));
+    let mut invalid =
+        tables.filter_map(|(index, table)| Some((index, table, ApiKey::from_table(table).err()?)));
+    let (index, table, reason) = invalid.next()?;
+    let name = table.get("name").and_then(Value::as_str).filter(|name| is_valid_name(name));
+    let key = name.map_or_else(|| format!("key {}", index + 1), |name| format!("the key `{name}`"));
+    Some(format!("{key} is wrong: {reason}"))
 }
 
 #[cfg(test)]
@@ -292,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_stands_for_its_secret() {
+    fn a_hash_is_equivalent_to_its_secret() {
         let text = format!(
             r#"["{SECRET}", {{ name = "a", rights = ["read"], secret = "{SECRET}" }},
                 {{ name = "b", rights = ["publish", "manage"], sha256 = "{HASH}" }}]"#
@@ -302,14 +307,14 @@ mod tests {
         assert!(all.iter().all(|key| key.hash == all[0].hash));
         let rights: Vec<_> = all.iter().map(|key| (key.name.as_str(), key.rights.len())).collect();
         assert_eq!(rights, [("", 3), ("a", 1), ("b", 2)]);
-        assert!(keys.doubled().expect("the same secret").contains("key `a`"));
-        let shown = format!("{keys:?} {}", keys.show().expect("a list"));
-        assert!(!shown.contains(SECRET) && !shown.contains(HASH), "{shown}");
+        assert!(keys.duplicate_error().expect("the same secret").contains("key `a`"));
+        let displayed = format!("{keys:?} {}", keys.show().expect("a list"));
+        assert!(!displayed.contains(SECRET) && !displayed.contains(HASH), "{displayed}");
         assert_eq!(ApiKeys::read(Raw::Text(&text.replace('\n', ""))), Some(keys));
     }
 
     #[test]
-    fn commands_use_a_key_that_can_do_all_if_there_is_one() {
+    fn the_cli_prefers_a_key_with_all_rights() {
         let first = |text: &str| {
             let keys = ApiKeys::read(Raw::Toml(&list(text))).expect("sound keys");
             keys.first().map(|key| key.expose().to_owned())
@@ -325,8 +330,8 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_key_is_named_with_the_reason() {
-        for (entry, said) in [
+    fn an_invalid_key_is_reported_with_the_reason() {
+        for (entry, expected) in [
             (r#"{ rights = ["read"], secret = "s3cret" }"#, "key 2 is wrong: `name` must be"),
             (r#"{ name = "a b", rights = ["read"], secret = "s3cret" }"#, "`name` must be"),
             (r#"{ name = "a", secret = "s3cret" }"#, "the key `a` is wrong: `rights` must be"),
@@ -339,8 +344,8 @@ mod tests {
         ] {
             let list = list(&format!(r#"["{SECRET}", {entry}]"#));
             assert_eq!(ApiKeys::read(Raw::Toml(&list)), None, "{entry}");
-            let why = advice(Raw::Toml(&list)).expect("a reason");
-            assert!(why.contains(said) && !why.contains("s3cret"), "{why}");
+            let reason = hint(Raw::Toml(&list)).expect("a reason");
+            assert!(reason.contains(expected) && !reason.contains("s3cret"), "{reason}");
         }
     }
 }

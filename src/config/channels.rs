@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::hook::HookName;
-use super::rights::Rights;
+use super::permissions::Permissions;
 use crate::protocol::channel::{Channel, ChannelOptions};
 
 /// The options of a group of channels: what clients may do, and what the cluster keeps. The
@@ -38,9 +38,9 @@ pub struct Namespace {
     /// Whether clients that ask for it get only what changed in the payload.
     pub delta: bool,
     /// More permissions, as options with Centrifugo's names.
-    pub rights: Rights,
+    pub rights: Permissions,
     /// How to treat a client that reads its publications too slowly.
-    pub slow_reader: SlowReader,
+    pub slow_reader: SlowConsumerPolicy,
     /// Maximum number of commands a second for these channels, of all clients of a node together; 0
     /// (default) = no limit.
     pub commands_per_second: u32,
@@ -57,7 +57,7 @@ pub struct Namespace {
 /// How to treat a client that reads publications more slowly than they come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SlowReader {
+pub enum SlowConsumerPolicy {
     /// It is disconnected, comes back, and recovers what it missed if the channel has `recovery`.
     #[default]
     Disconnect,
@@ -83,7 +83,8 @@ impl Namespace {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Channels {
     /// Channels without a namespace.
-    pub plain: Namespace,
+    #[serde(rename = "plain")]
+    pub without_namespace: Namespace,
     /// `namespace:name`.
     pub namespaces: BTreeMap<String, Namespace>,
     /// `#user`.
@@ -100,7 +101,7 @@ pub struct Channels {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Table<'a> {
     /// `channels`, for channels without a namespace.
-    Plain,
+    WithoutNamespace,
     /// `namespaces.NAME`, which may not be configured.
     Named(&'a str),
     /// `inbox`.
@@ -116,7 +117,7 @@ impl<'a> Table<'a> {
         match channel.namespace() {
             _ if channel.inbox_user().is_some() => Self::Inbox,
             _ if channel.status_user().is_some() => Self::Status,
-            None => Self::Plain,
+            None => Self::WithoutNamespace,
             Some(name) => {
                 let public = name.strip_prefix(private_prefix).filter(|public| !public.is_empty());
                 Self::Named(public.unwrap_or(name))
@@ -128,7 +129,7 @@ impl<'a> Table<'a> {
 impl fmt::Display for Table<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Plain => f.write_str("channels"),
+            Self::WithoutNamespace => f.write_str("channels"),
             Self::Named(name) if name.contains('.') => write!(f, "namespaces.{name:?}"),
             Self::Named(name) => write!(f, "namespaces.{name}"),
             Self::Inbox => f.write_str("inbox"),
@@ -140,7 +141,8 @@ impl fmt::Display for Table<'_> {
 /// Longest name of a namespace: it is part of every channel name.
 const NAMESPACE_BYTES_MAX: usize = 64;
 /// The names that namespaces may have, in words.
-pub(super) const NAMESPACE_NAMES: &str = "1 to 64 letters, digits, dots, dashes and underscores";
+pub(super) const NAMESPACE_NAME_ALLOWED: &str =
+    "1 to 64 letters, digits, dots, dashes and underscores";
 
 /// Whether a namespace may have this name.
 pub(super) fn is_namespace_name(name: &str) -> bool {
@@ -149,7 +151,7 @@ pub(super) fn is_namespace_name(name: &str) -> bool {
 }
 
 /// The name of a group of channels as a file writes it in brackets: one with dots has quotes.
-pub(super) fn heading(group: &str) -> String {
+pub(super) fn table_header(group: &str) -> String {
     let named = group.strip_prefix("namespaces.").map(|name| Table::Named(name).to_string());
     named.unwrap_or_else(|| group.to_owned())
 }
@@ -157,7 +159,7 @@ pub(super) fn heading(group: &str) -> String {
 impl Default for Channels {
     fn default() -> Self {
         Self {
-            plain: Namespace::default(),
+            without_namespace: Namespace::default(),
             namespaces: BTreeMap::new(),
             inbox: Namespace {
                 history_size: 100,
@@ -193,7 +195,7 @@ impl Channels {
     /// The options of a channel; `None` if it names an unknown namespace.
     pub fn of(&self, channel: &Channel) -> Option<&Namespace> {
         match self.table(channel) {
-            Table::Plain => Some(&self.plain),
+            Table::WithoutNamespace => Some(&self.without_namespace),
             Table::Named(name) => self.namespaces.get(name),
             Table::Inbox => Some(&self.inbox),
             Table::Status => Some(&self.status),
@@ -206,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_private_channel_is_of_the_namespace_behind_the_prefix() {
+    fn a_private_channel_belongs_to_the_namespace_after_the_prefix() {
         for (name, prefix, table) in [
             ("$chat:x", "$", "namespaces.chat"),
             ("$chat:x#a", "$", "namespaces.chat"),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use super::import::has_keys_of_centrifugo;
+use super::import::has_centrifugo_keys;
 
 /// The origin of a value: the layer that set it. Later variants override earlier ones.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -58,7 +58,7 @@ pub enum Problem {
     },
     /// The knob doesn't take this value.
     #[error("`{key}` is {value} ({origin}), but must be {allowed}")]
-    WrongValue {
+    InvalidValue {
         /// The key of the knob.
         key: String,
         /// The value as it was written; a mask for secrets.
@@ -70,7 +70,7 @@ pub enum Problem {
     },
     /// A file that a knob names can't be used.
     #[error("cannot use {}, which `{key}` names: {reason}", .path.display())]
-    UnfitFile {
+    UnusableFile {
         /// The key of the knob.
         key: &'static str,
         /// The path of the file.
@@ -114,16 +114,16 @@ pub enum ConfigError {
 
 impl ConfigError {
     /// The same error with the way out, if the file looks like one of Centrifugo.
-    pub(super) fn with_way_from_centrifugo(mut self, path: &Path) -> Self {
-        if has_keys_of_centrifugo(path) {
+    pub(super) fn with_import_hint(mut self, path: &Path) -> Self {
+        if has_centrifugo_keys(path) {
             let path = path.display();
-            let way = format!(
+            let hint = format!(
                 "{path} has keys of Centrifugo: `orbweb config import {path} orbweb.toml` translates them"
             );
             match &mut self {
                 Self::Unreadable { .. } => {}
-                Self::Syntax { reason, .. } => *reason = format!("{reason}\n{way}"),
-                Self::Invalid(problems) => problems.push(Problem::Conflict(way)),
+                Self::Syntax { reason, .. } => *reason = format!("{reason}\n{hint}"),
+                Self::Invalid(problems) => problems.push(Problem::Conflict(hint)),
             }
         }
         self

@@ -2,7 +2,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
-use super::{HookName, SecretText};
+use super::{HookName, SecretString};
 
 /// Applications of GatewayWorker, whose Register and Gateway processes this node replaces.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -14,7 +14,7 @@ pub struct GatewayWorkerConfig {
     /// How they reach `workers_listen`, if it isn't its own address.
     pub workers_advertise: Option<SocketAddrV4>,
     /// The secret key that they must know.
-    pub secret: Option<SecretText>,
+    pub secret: Option<SecretString>,
     /// Registers in PHP at which this node announces itself.
     pub registers: Vec<SocketAddr>,
     /// The hook that is asked whether a client may come in.

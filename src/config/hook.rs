@@ -9,16 +9,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use super::secret::SecretText;
-use super::setting::{Raw, Setting};
+use super::secret::SecretString;
+use super::value::{Raw, SettingValue};
 
-mod read;
+mod parse;
 mod references;
 #[cfg(test)]
 mod tests;
 
-pub(super) use read::advice;
-use read::read;
+pub(super) use parse::hint;
+use parse::parse_hooks;
 
 /// Longest name of a hook: logs and metrics show it.
 const NAME_BYTES_MAX: usize = 64;
@@ -34,12 +34,12 @@ impl HookName {
     }
 }
 
-impl Setting for HookName {
+impl SettingValue for HookName {
     const ALLOWED: &'static str = "the name of one of the `hooks`";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
         let name = raw.text()?;
-        (name.is_empty() || is_name(name))
+        (name.is_empty() || is_valid_name(name))
             .then(|| Self((!name.is_empty()).then(|| Arc::new(name.to_owned()))))
     }
 
@@ -74,13 +74,13 @@ pub struct Hook {
     /// Headers that the SDK sends in its connect command and that are passed on, in small letters.
     pub emulated_headers: Vec<String>,
     /// Headers that each request has. Their values may be passwords.
-    pub static_headers: BTreeMap<String, SecretText>,
+    pub static_headers: BTreeMap<String, SecretString>,
     /// Whether payloads go out in base64.
     pub binary_encoding: bool,
     /// Whether requests have the `meta` of the connection.
     pub include_connection_meta: bool,
     /// The key of signatures; `None` = requests aren't signed.
-    pub secret: Option<SecretText>,
+    pub secret: Option<SecretString>,
     /// A file with that key.
     pub secret_file: Option<PathBuf>,
 }
@@ -89,21 +89,21 @@ pub struct Hook {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HookList(pub Vec<Hook>);
 
-impl Setting for HookList {
+impl SettingValue for HookList {
     const ALLOWED: &'static str = "a list of hooks, each a table with `name` and `url`";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
-        read(raw).ok()
+        parse_hooks(raw).ok()
     }
 
     fn show(&self) -> Option<Value> {
-        Some(Value::Array(self.0.iter().map(|hook| Value::Table(hook.shown())).collect()))
+        Some(Value::Array(self.0.iter().map(|hook| Value::Table(hook.to_masked_toml())).collect()))
     }
 }
 
 impl Hook {
     /// The table without what has its default.
-    fn shown(&self) -> Table {
+    fn to_masked_toml(&self) -> Table {
         let is_set = |value: &Value| match value {
             Value::Array(list) => !list.is_empty(),
             Value::Table(table) => !table.is_empty(),
@@ -135,7 +135,7 @@ impl fmt::Display for HookName {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
 }

@@ -13,13 +13,14 @@ use orbweb_import::Schema;
 pub use orbweb_import::{Difference, ImportError};
 use toml::Value;
 
-use super::channels::{NAMESPACE_NAMES, is_namespace_name};
-use super::hook::advice;
-use super::knobs::{
-    API_KEY_ALLOWED, CHANNEL_KNOBS, HMAC_SECRET_ALLOWED, Knob, is_api_key, is_hmac_secret, knobs,
+use super::aliases::{canonical_key, is_channel_table};
+use super::channels::{NAMESPACE_NAME_ALLOWED, is_namespace_name};
+use super::hook::hint;
+use super::settings::{
+    API_KEY_ALLOWED, CHANNEL_SETTINGS, HMAC_SECRET_ALLOWED, Setting, is_api_key, is_hmac_secret,
+    settings,
 };
-use super::setting::{Raw, Setting as _};
-use super::synonyms::{is_of_channels, key_of};
+use super::value::{Raw, SettingValue as _};
 use super::{ByteSize, Config, Namespace};
 
 /// The result of an import.
@@ -40,69 +41,71 @@ pub fn import(
     secret: &str,
     environment: &BTreeMap<String, String>,
 ) -> Result<Imported, ImportError> {
-    let mut draft = orbweb_import::import(path, secret, environment, &Knobs)?;
+    let mut draft = orbweb_import::import(path, secret, environment, &SettingsSchema)?;
     let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
     let text = write::write(&draft, &name);
     // The values fit by themselves. If they don't fit together, the operator has to decide.
-    let config = Config::of_text(&text);
+    let config = Config::from_toml(&text);
     if let Err(error) = &config {
-        error.to_string().lines().for_each(|problem| draft.lose("the new file", problem));
+        error.to_string().lines().for_each(|problem| draft.note_breaking("the new file", problem));
     }
     Ok(Imported { text, notes: draft.notes, config: config.ok() })
 }
 
 /// Whether a file has settings that Centrifugo has and this program hasn't.
-pub(super) fn has_keys_of_centrifugo(path: &Path) -> bool {
-    orbweb_import::has_keys_of_centrifugo(path, &Knobs)
+pub(super) fn has_centrifugo_keys(path: &Path) -> bool {
+    orbweb_import::has_centrifugo_keys(path, &SettingsSchema)
 }
 
 /// The list of all settings.
-struct Knobs;
+struct SettingsSchema;
 
-impl Schema for Knobs {
-    fn knows(&self, name: &str) -> bool {
-        let key = key_of(name);
-        setting(&key).is_some() || option(&key).is_some()
+impl Schema for SettingsSchema {
+    fn has_setting(&self, name: &str) -> bool {
+        let key = canonical_key(name);
+        find_setting(&key).is_some() || find_channel_option(&key).is_some()
     }
 
     fn default_of(&self, key: &str) -> Option<i64> {
-        let value = match setting(key) {
-            Some(knob) => knob.get(&Config::default()),
-            None => option(key)?.get(&Namespace::default()),
+        let value = match find_setting(key) {
+            Some(setting) => setting.get(&Config::default()),
+            None => find_channel_option(key)?.get(&Namespace::default()),
         }?;
         let time = Duration::read(Raw::Toml(&value)).map(|time| time.as_secs());
         let number = time.or_else(|| Some(ByteSize::read(Raw::Toml(&value))?.0));
         i64::try_from(number?).ok()
     }
 
-    fn refusal(&self, key: &str, value: &Value) -> Option<String> {
-        let (fits, allowed) = match (key, value) {
-            ("hooks", Value::Table(_)) => return advice(Raw::Toml(&vec![value.clone()].into())),
+    fn violated_rule(&self, key: &str, value: &Value) -> Option<String> {
+        let (is_valid, allowed) = match (key, value) {
+            ("hooks", Value::Table(_)) => return hint(Raw::Toml(&vec![value.clone()].into())),
             ("api.keys", Value::String(key)) => (is_api_key(key), API_KEY_ALLOWED),
             ("token.hmac_secret", Value::String(key)) => {
                 (is_hmac_secret(key.trim()), HMAC_SECRET_ALLOWED)
             }
-            ("namespaces", Value::String(name)) => (is_namespace_name(name), NAMESPACE_NAMES),
-            _ => match (setting(key), option(key)) {
-                (Some(knob), _) => {
-                    (knob.set(&mut Config::default(), Raw::Toml(value)), knob.allowed)
+            ("namespaces", Value::String(name)) => {
+                (is_namespace_name(name), NAMESPACE_NAME_ALLOWED)
+            }
+            _ => match (find_setting(key), find_channel_option(key)) {
+                (Some(setting), _) => {
+                    (setting.set(&mut Config::default(), Raw::Toml(value)), setting.allowed)
                 }
-                (None, Some(knob)) => {
-                    (knob.set(&mut Namespace::default(), Raw::Toml(value)), knob.allowed)
+                (None, Some(setting)) => {
+                    (setting.set(&mut Namespace::default(), Raw::Toml(value)), setting.allowed)
                 }
                 (None, None) => (false, "left out: this version doesn't have it"),
             },
         };
-        (!fits).then(|| allowed.to_owned())
+        (!is_valid).then(|| allowed.to_owned())
     }
 }
 
-fn setting(key: &str) -> Option<&'static Knob<Config>> {
-    knobs().find(|knob| knob.key == key)
+fn find_setting(key: &str) -> Option<&'static Setting<Config>> {
+    settings().find(|setting| setting.key == key)
 }
 
 /// The option of channels at the end of a key.
-fn option(key: &str) -> Option<&'static Knob<Namespace>> {
+fn find_channel_option(key: &str) -> Option<&'static Setting<Namespace>> {
     let (group, option) = key.rsplit_once('.')?;
-    CHANNEL_KNOBS.iter().find(|knob| is_of_channels(group) && knob.key == option)
+    CHANNEL_SETTINGS.iter().find(|setting| is_channel_table(group) && setting.key == option)
 }

@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use super::address;
-use super::advice::{self, is_option_elsewhere, nearest, outside_tables};
-use super::channels::heading;
+use super::aliases::canonical_key;
+use super::channels::table_header;
+use super::env_vars::{Resolved, resolve_variable};
 use super::error::{ConfigError, Problem, SettingOrigin};
-use super::knobs::{CHANNEL_KNOBS, ENV_PREFIX, Knob, knobs};
+use super::hints::{self, closest_key, is_centrifugo_only_option, misplaced_top_level_key};
 use super::secret::MASK;
-use super::setting::{Raw, Setting as _, entries};
-use super::synonyms::key_of;
-use super::variables::{Meaning, meaning};
+use super::settings::{CHANNEL_SETTINGS, ENV_PREFIX, Setting, settings};
+use super::value::{Raw, SettingValue as _, split_list};
 use super::{Config, Namespace, TokenKey, api_key, hook, log_level, pusher};
 use crate::protocol::ids::NODE_NAME_BYTES_MAX;
-use crate::reading::text::{mistake, place, read_text, unquoted};
+use crate::reading::text::{describe_position, explain_parse_error, read_text, unquoted};
 
 /// The port that isn't made part of a node's default name.
-const UNNAMED_PORT: u16 = 8000;
+const DEFAULT_LISTEN_PORT: u16 = 8000;
 
 /// Problems that are told. Each unknown key is compared with all known ones.
 const PROBLEMS_MAX: usize = 100;
@@ -51,21 +51,21 @@ pub struct Flag {
 
 /// The surroundings of a process. The caller passes them, so that tests can have their own.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Surroundings {
+pub struct ProcessEnv {
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
     /// The host's name.
-    pub host: String,
+    pub hostname: String,
 }
 
-impl Surroundings {
+impl ProcessEnv {
     /// The surroundings of this process.
-    pub fn here() -> Self {
-        let texts = std::env::vars_os().filter_map(|(name, value)| {
+    pub fn current() -> Self {
+        let utf8_vars = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Self { environment: texts.collect(), host }
+        Self { environment: utf8_vars.collect(), hostname: host }
     }
 
     /// A variable, unless it is empty: compose files set empty variables that mean "not given".
@@ -75,46 +75,50 @@ impl Surroundings {
 
     /// The variables with a value whose names begin like those of settings.
     pub(super) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
-        let ours = self.environment.keys().filter(|name| name.starts_with(ENV_PREFIX));
-        ours.filter_map(|name| Some((name.as_str(), self.variable(name)?)))
+        let prefixed = self.environment.keys().filter(|name| name.starts_with(ENV_PREFIX));
+        prefixed.filter_map(|name| Some((name.as_str(), self.variable(name)?)))
     }
 }
 
 impl Config {
     /// Applies the layers and checks the result. It doesn't read the files that hold secrets;
     /// [`Config::read_secrets`] does.
-    pub fn load(layers: &Layers, around: &Surroundings) -> Result<Self, ConfigError> {
+    pub fn load(layers: &Layers, process_env: &ProcessEnv) -> Result<Self, ConfigError> {
         let mut loader = Loader::default();
         let file = layers.file.clone();
-        let file = file.or_else(|| around.variable("ORBWEB_CONFIG").map(PathBuf::from));
+        let file = file.or_else(|| process_env.variable("ORBWEB_CONFIG").map(PathBuf::from));
         if let Some(path) = &file {
-            loader.file(path).map_err(|error| error.with_way_from_centrifugo(path))?;
+            loader.apply_file(path).map_err(|error| error.with_import_hint(path))?;
         }
-        loader.environment(around, &layers.flags);
-        loader.flags(&layers.flags);
-        let loaded = loader.finish(&around.host);
+        loader.apply_environment(process_env, &layers.flags);
+        loader.apply_flags(&layers.flags);
+        let loaded = loader.finish(&process_env.hostname);
         loaded.map_err(|error| match &file {
-            Some(path) => error.with_way_from_centrifugo(path),
+            Some(path) => error.with_import_hint(path),
             None => error,
         })
     }
 
     /// The layer of a file alone, by its text, as [`Config::load`] would read it.
-    pub(super) fn of_text(text: &str) -> Result<Self, ConfigError> {
+    pub(super) fn from_toml(text: &str) -> Result<Self, ConfigError> {
         let mut loader = Loader::default();
         let path = Path::new("");
-        let table = read_table(text, path)?;
-        loader.table("", &table, &SettingOrigin::File(path.to_owned()));
+        let table = parse_toml(text, path)?;
+        loader.apply_table("", &table, &SettingOrigin::File(path.to_owned()));
         loader.finish("")
     }
 }
 
 /// The tables of a file.
-fn read_table(text: &str, path: &Path) -> Result<Table, ConfigError> {
+fn parse_toml(text: &str, path: &Path) -> Result<Table, ConfigError> {
     text.parse().map_err(|error: toml::de::Error| {
         let reason = match error.span() {
-            Some(at) => {
-                format!("{}: {}", place(text, at.start), mistake(text, at, error.message()))
+            Some(span) => {
+                format!(
+                    "{}: {}",
+                    describe_position(text, span.start),
+                    explain_parse_error(text, span, error.message())
+                )
             }
             None => error.message().to_owned(),
         };
@@ -130,22 +134,22 @@ struct Loader {
     names: BTreeMap<String, String>,
     problems: Vec<Problem>,
     /// Values that weren't looked at, because there are enough problems.
-    unread: usize,
+    skipped: usize,
     /// `token.hmac_secret` with the quotes that a variable has around it.
     quoted_secret: Option<TokenKey>,
 }
 
 impl Loader {
-    fn file(&mut self, path: &Path) -> Result<(), ConfigError> {
+    fn apply_file(&mut self, path: &Path) -> Result<(), ConfigError> {
         let unreadable = |reason| ConfigError::Unreadable { path: path.to_owned(), reason };
         let text = read_text(path).map_err(unreadable)?;
-        let table = read_table(&text, path)?;
-        self.table("", &table, &SettingOrigin::File(path.to_owned()));
+        let table = parse_toml(&text, path)?;
+        self.apply_table("", &table, &SettingOrigin::File(path.to_owned()));
         Ok(())
     }
 
     /// Sets what a table holds; `prefix` ends with a dot unless it is the root.
-    fn table(&mut self, prefix: &str, table: &Table, origin: &SettingOrigin) {
+    fn apply_table(&mut self, prefix: &str, table: &Table, origin: &SettingOrigin) {
         for (name, value) in table {
             let key = format!("{prefix}{name}");
             let is_namespace = prefix == "namespaces.";
@@ -154,7 +158,7 @@ impl Loader {
                     if let Some(namespace) = key.strip_prefix("namespaces.") {
                         self.config.channels.namespaces.entry(namespace.to_owned()).or_default();
                     }
-                    self.table(&format!("{key}."), inner, origin);
+                    self.apply_table(&format!("{key}."), inner, origin);
                 }
                 _ => self.set(&key, Raw::Toml(value), origin.clone()),
             }
@@ -162,15 +166,15 @@ impl Loader {
     }
 
     /// Unknown variables aren't errors: orchestrators set some of their own (ORBWEB_PORT, …) for a service of
-    /// this name. [`Surroundings::warnings`] tells the others.
-    fn environment(&mut self, around: &Surroundings, flags: &[Flag]) {
-        let by_flag = flags.iter().filter_map(|flag| flag.key.strip_prefix("namespaces."));
-        let by_flag = by_flag.filter_map(|rest| Some(rest.rsplit_once('.')?.0.to_owned()));
-        let by_file = self.config.channels.namespaces.keys().cloned();
-        let namespaces: BTreeSet<String> = by_file.chain(by_flag).collect();
-        for (name, value) in around.variables() {
-            match meaning(name, &namespaces) {
-                Meaning::Key(key) => {
+    /// this name. [`ProcessEnv::warnings`] tells the others.
+    fn apply_environment(&mut self, process_env: &ProcessEnv, flags: &[Flag]) {
+        let from_flags = flags.iter().filter_map(|flag| flag.key.strip_prefix("namespaces."));
+        let from_flags = from_flags.filter_map(|rest| Some(rest.rsplit_once('.')?.0.to_owned()));
+        let from_file = self.config.channels.namespaces.keys().cloned();
+        let namespaces: BTreeSet<String> = from_file.chain(from_flags).collect();
+        for (name, value) in process_env.variables() {
+            match resolve_variable(name, &namespaces) {
+                Resolved::Key(key) => {
                     let origin = SettingOrigin::Environment(name.to_owned());
                     let bare = unquoted(value).filter(|_| !KEEP_QUOTES.contains(&&*key));
                     self.set(&key, Raw::Text(bare.unwrap_or(value)), origin);
@@ -179,16 +183,16 @@ impl Loader {
                         self.quoted_secret = TokenKey::read(Raw::Text(value));
                     }
                 }
-                Meaning::OneOf(keys) => self.problems.push(Problem::Conflict(format!(
+                Resolved::Ambiguous(keys) => self.problems.push(Problem::Conflict(format!(
                     "the variable {name} fits `{}`: set the one that you mean in the file, or by --set",
                     keys.join("` and `")
                 ))),
-                Meaning::Nothing => {}
+                Resolved::Unknown => {}
             }
         }
     }
 
-    fn flags(&mut self, flags: &[Flag]) {
+    fn apply_flags(&mut self, flags: &[Flag]) {
         let mut joined: BTreeMap<&str, (String, &str)> = BTreeMap::new();
         for flag in flags {
             let list = is_list(&flag.key);
@@ -207,78 +211,81 @@ impl Loader {
     /// Sets what one name means, or notes the problem.
     fn set(&mut self, name: &str, raw: Raw<'_>, origin: SettingOrigin) {
         if self.problems.len() >= PROBLEMS_MAX {
-            self.unread += 1;
+            self.skipped += 1;
             return;
         }
-        let key = &*key_of(name);
-        if let Some(other) = self.other_name(key, name, &origin) {
+        let key = &*canonical_key(name);
+        if let Some(other) = self.conflicting_alias(key, name, &origin) {
             self.problems.push(Problem::Conflict(format!(
                 "`{other}` and `{name}` are two names of the same setting: give one of them"
             )));
             return;
         }
-        let (done, allowed, secret) = if let Some(knob) = knobs().find(|knob| knob.key == key) {
-            (knob.set(&mut self.config, raw), knob.allowed, knob.has_secrets())
-        } else if let Some((knob, group)) = self.channel_knob(key) {
-            (knob.set(group, raw), knob.allowed, false)
+        let (accepted, allowed, secret) = if let Some(setting) =
+            settings().find(|setting| setting.key == key)
+        {
+            (setting.set(&mut self.config, raw), setting.allowed, setting.has_secrets())
+        } else if let Some((setting, group)) = self.channel_setting(key) {
+            (setting.set(group, raw), setting.allowed, false)
         } else if key.starts_with("namespaces.") && matches!(raw, Raw::Toml(Value::Table(_))) {
             self.problems.push(Problem::Conflict(format!(
                 "[{key}] ({origin}) is a table in a table: a namespace with dots in its name has quotes, as in [{}]",
-                heading(key)
+                table_header(key)
             )));
             return;
         } else if is_section(key) {
             (false, "a table of keys", false)
-        } else if is_option_elsewhere(key) {
+        } else if is_centrifugo_only_option(key) {
             self.problems.push(Problem::Conflict(format!(
                 "`{key}` ({origin}) is an option of Centrifugo that has another form here: `orbweb config import` translates its files"
             )));
             return;
-        } else if let Some(outer) = outside_tables(key, &origin) {
+        } else if let Some(top_level_key) = misplaced_top_level_key(key, &origin) {
             self.problems.push(Problem::Conflict(format!(
-                "unknown key `{key}` ({origin}): `{outer}` belongs above the first [table]"
+                "unknown key `{key}` ({origin}): `{top_level_key}` belongs above the first [table]"
             )));
             return;
         } else {
-            let nearest = nearest(key);
+            let nearest = closest_key(key);
             self.problems.push(Problem::UnknownKey { key: key.to_owned(), origin, nearest });
             return;
         };
-        if done {
+        if accepted {
             self.names.insert(key.to_owned(), name.to_owned());
             self.config.origins.insert(key.to_owned(), origin);
         } else {
-            let value = if secret { MASK.to_owned() } else { raw.shown() };
-            let advice = match key {
-                "log.level" => raw.text().and_then(log_level::advice),
-                "api.keys" => api_key::advice(raw),
-                "hooks" => hook::advice(raw),
-                "pusher.apps" => pusher::advice(raw),
-                _ if allowed.starts_with("a duration") => advice::duration(&value),
-                _ => address::advice(&value)
-                    .or_else(|| self.advice_on_list(key, raw).filter(|_| !secret)),
+            let value = if secret { MASK.to_owned() } else { raw.for_error_message() };
+            let hint = match key {
+                "log.level" => raw.text().and_then(log_level::hint),
+                "api.keys" => api_key::hint(raw),
+                "hooks" => hook::hint(raw),
+                "pusher.apps" => pusher::hint(raw),
+                _ if allowed.starts_with("a duration") => hints::duration_hint(&value),
+                _ => address::hint(&value).or_else(|| self.list_hint(key, raw).filter(|_| !secret)),
             };
-            let advice = advice.map(|advice| format!("; {advice}")).unwrap_or_default();
-            let (key, allowed) = (name.to_owned(), format!("{allowed}{advice}"));
-            self.problems.push(Problem::WrongValue { key, value, origin, allowed });
+            let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+            let (key, allowed) = (name.to_owned(), format!("{allowed}{hint}"));
+            self.problems.push(Problem::InvalidValue { key, value, origin, allowed });
         }
     }
 
     /// Names the first entry of a list that isn't allowed, or says how a file writes lists.
-    fn advice_on_list(&self, key: &str, raw: Raw<'_>) -> Option<String> {
-        let knob = knobs().find(|knob| knob.key == key && knob.allowed.starts_with("a list"))?;
-        let is_wrong = |entry: Raw<'_>| !knob.set(&mut self.config.clone(), entry);
+    fn list_hint(&self, key: &str, raw: Raw<'_>) -> Option<String> {
+        let setting = settings()
+            .find(|setting| setting.key == key && setting.allowed.starts_with("a list"))?;
+        let is_invalid = |entry: Raw<'_>| !setting.set(&mut self.config.clone(), entry);
         match raw {
             Raw::Toml(Value::Array(entries)) if entries.len() > 1 => {
-                let wrong =
-                    |entry: &&Value| is_wrong(Raw::Toml(&Value::Array(vec![Value::clone(entry)])));
-                entries.iter().find(wrong).map(|entry| format!("{entry} is wrong"))
+                let invalid = |entry: &&Value| {
+                    is_invalid(Raw::Toml(&Value::Array(vec![Value::clone(entry)])))
+                };
+                entries.iter().find(invalid).map(|entry| format!("{entry} is wrong"))
             }
             Raw::Toml(Value::String(_)) => {
                 Some("a list has brackets, and each entry has quotes".to_owned())
             }
-            Raw::Text(text) if entries(text).nth(1).is_some() => {
-                let entry = entries(text).find(|entry| is_wrong(Raw::Text(entry)))?;
+            Raw::Text(text) if split_list(text).nth(1).is_some() => {
+                let entry = split_list(text).find(|entry| is_invalid(Raw::Text(entry)))?;
                 Some(format!("{entry:?} is wrong"))
             }
             _ => None,
@@ -286,49 +293,53 @@ impl Loader {
     }
 
     /// Another name by which the same layer has set the key already.
-    fn other_name(&self, key: &str, name: &str, origin: &SettingOrigin) -> Option<&String> {
+    fn conflicting_alias(&self, key: &str, name: &str, origin: &SettingOrigin) -> Option<&String> {
         let same_layer = self.config.origin(key).layer() == origin.layer();
         self.names.get(key).filter(|other| same_layer && *other != name)
     }
 
     /// Finds the knob for a key of a group of channels, and the group. A namespace is created when
     /// it is first named.
-    fn channel_knob(&mut self, key: &str) -> Option<(&'static Knob<Namespace>, &mut Namespace)> {
+    fn channel_setting(
+        &mut self,
+        key: &str,
+    ) -> Option<(&'static Setting<Namespace>, &mut Namespace)> {
         let (group, name) = key.rsplit_once('.')?;
-        let knob = CHANNEL_KNOBS.iter().find(|knob| knob.key == name)?;
+        let setting = CHANNEL_SETTINGS.iter().find(|setting| setting.key == name)?;
         let channels = &mut self.config.channels;
         let group = match group {
-            "channels" => &mut channels.plain,
+            "channels" => &mut channels.without_namespace,
             "inbox" => &mut channels.inbox,
             _ => {
                 let namespace = group.strip_prefix("namespaces.")?;
                 channels.namespaces.entry(namespace.to_owned()).or_default()
             }
         };
-        Some((knob, group))
+        Some((setting, group))
     }
 
     fn finish(mut self, host: &str) -> Result<Config, ConfigError> {
         if !self.config.origins.contains_key("name") {
             let suffix = match self.config.listen.port() {
-                UNNAMED_PORT => String::new(),
+                DEFAULT_LISTEN_PORT => String::new(),
                 port => format!("-{port}"),
             };
             self.config.name =
                 default_name(host, &suffix).parse().expect("made of allowed characters only");
         }
-        self.config.settle_secrets();
+        self.config.resolve_secret_precedence();
         if matches!(self.config.origin("token.hmac_secret"), SettingOrigin::Environment(_)) {
             self.config.token.keys.extend(self.quoted_secret.take());
         }
-        self.config.complete_channels();
-        if self.unread > 0 {
-            let text = format!("{} more settings weren't checked: mend these first", self.unread);
+        self.config.derive_channel_options();
+        if self.skipped > 0 {
+            let text = format!("{} more settings weren't checked: mend these first", self.skipped);
             self.problems.push(Problem::Conflict(text));
             return Err(ConfigError::Invalid(self.problems));
         }
         let conflicts = self.config.conflicts();
-        let new = conflicts.into_iter().filter(|conflict| !follows(conflict, &self.problems));
+        let new =
+            conflicts.into_iter().filter(|conflict| !is_follow_up_error(conflict, &self.problems));
         self.problems.extend(new.collect::<Vec<_>>());
         if self.problems.is_empty() {
             Ok(self.config)
@@ -339,10 +350,10 @@ impl Loader {
 }
 
 /// Whether a conflict may only be there because a key that it names has a wrong value.
-fn follows(conflict: &Problem, problems: &[Problem]) -> bool {
+fn is_follow_up_error(conflict: &Problem, problems: &[Problem]) -> bool {
     let text = conflict.to_string();
     problems.iter().any(|problem| match problem {
-        Problem::WrongValue { key, .. } => text.contains(&format!("`{key}`")),
+        Problem::InvalidValue { key, .. } => text.contains(&format!("`{key}`")),
         _ => false,
     })
 }
@@ -353,20 +364,21 @@ fn is_section(key: &str) -> bool {
     let namespace = key.strip_prefix("namespaces.").is_some_and(|name| !name.contains('.'));
     namespace
         || matches!(key, "channels" | "inbox" | "namespaces")
-        || knobs().any(|knob| knob.key.starts_with(&prefix))
+        || settings().any(|setting| setting.key.starts_with(&prefix))
 }
 
 /// Whether a key takes a list.
 fn is_list(key: &str) -> bool {
-    let knob = knobs().find(|knob| knob.key == key);
-    matches!(knob.and_then(|knob| knob.get(&Config::default())), Some(Value::Array(_)))
+    let setting = settings().find(|setting| setting.key == key);
+    matches!(setting.and_then(|setting| setting.get(&Config::default())), Some(Value::Array(_)))
 }
 
 /// A node name made from the host's name: characters that aren't allowed become dashes.
 fn default_name(host: &str, suffix: &str) -> String {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    let room = NODE_NAME_BYTES_MAX - suffix.len();
-    let host: String = host.chars().map(|c| if allowed(c) { c } else { '-' }).take(room).collect();
+    let len_max = NODE_NAME_BYTES_MAX - suffix.len();
+    let host: String =
+        host.chars().map(|c| if allowed(c) { c } else { '-' }).take(len_max).collect();
     let host = if host.is_empty() { "orbweb" } else { &host };
     format!("{host}{suffix}")
 }
@@ -376,17 +388,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_at_the_end_of_a_file_is_told_where_it_belongs() {
-        let error = |text: &str| Config::of_text(text).expect_err(text).to_string();
+    fn a_top_level_key_inside_a_table_gets_a_hint() {
+        let error = |text: &str| Config::from_toml(text).expect_err(text).to_string();
         for (name, value) in
             [("name", "\"n2\""), ("listen", "\"[::]:1\""), ("join", "[]"), ("copies", "3")]
         {
-            let said = error(&format!("[namespaces.chat]\npresence = true\n{name} = {value}"));
-            let place =
+            let message = error(&format!("[namespaces.chat]\npresence = true\n{name} = {value}"));
+            let expected =
                 format!("`namespaces.chat.{name}` (file ): `{name}` belongs above the first");
-            assert!(said.contains(&place), "{said}");
+            assert!(message.contains(&expected), "{message}");
         }
-        let said = error("[token]\nsecret = \"x\"");
-        assert!(said.ends_with("did you mean `token.hmac_secret`?"), "{said}");
+        let message = error("[token]\nsecret = \"x\"");
+        assert!(message.ends_with("did you mean `token.hmac_secret`?"), "{message}");
     }
 }

@@ -3,11 +3,11 @@ use toml::Value;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use super::likeness::most_like;
-use super::setting::{Raw, Setting};
+use super::similarity::most_similar;
+use super::value::{Raw, SettingValue};
 
 /// The levels, and words for them that other programs have.
-const WORDS: [(&str, &str); 14] = [
+const LEVEL_NAMES: [(&str, &str); 14] = [
     ("error", "error"),
     ("critical", "error"),
     ("fatal", "error"),
@@ -28,7 +28,7 @@ const WORDS: [(&str, &str); 14] = [
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogLevel {
     /// As the operator wrote it.
-    written: String,
+    original: String,
     /// With `warn` for `warning`.
     filter: String,
 }
@@ -44,51 +44,53 @@ impl LogLevel {
         let filter = parts.collect::<Vec<_>>().join(",");
         EnvFilter::try_new(&filter).ok()?;
         // The filter takes such a word for a module. If it were all that there is, nothing else would be logged.
-        let alone = filter.split(',').all(|part| unknown_word(part).is_some());
-        if alone || filter.split(',').filter_map(unknown_word).any(|it| level_like(it).is_some()) {
+        let only_unknown = filter.split(',').all(|part| unknown_name(part).is_some());
+        if only_unknown
+            || filter.split(',').filter_map(unknown_name).any(|it| closest_level(it).is_some())
+        {
             return None;
         }
-        Some(Self { written: text.to_owned(), filter })
+        Some(Self { original: text.to_owned(), filter })
     }
 
     /// Words that the filter takes for something else than the operator meant.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        if self.written != self.filter {
-            let (written, filter) = (&self.written, &self.filter);
-            found.push(format!("`log.level` is {written:?}, which means {filter:?}"));
+        let mut warnings = Vec::new();
+        if self.original != self.filter {
+            let (original, filter) = (&self.original, &self.filter);
+            warnings.push(format!("`log.level` is {original:?}, which means {filter:?}"));
         }
-        for word in self.filter.split(',').filter_map(unknown_word) {
-            found.push(format!(
-                "`log.level` has {word:?}, which is taken for a module: levels are error, warn, info, debug, trace and off"
+        for name in self.filter.split(',').filter_map(unknown_name) {
+            warnings.push(format!(
+                "`log.level` has {name:?}, which is taken for a module: levels are error, warn, info, debug, trace and off"
             ));
         }
-        found
+        warnings
     }
 }
 
 /// A part that is a word alone, and neither a level nor a module of Orbweb.
-fn unknown_word(part: &str) -> Option<&str> {
-    let word = part.trim();
-    let is_module = word.contains(['=', '[', ':']) || word.starts_with("orbweb");
-    (!is_module && word.parse::<LevelFilter>().is_err()).then_some(word)
+fn unknown_name(part: &str) -> Option<&str> {
+    let name = part.trim();
+    let is_module = name.contains(['=', '[', ':']) || name.starts_with("orbweb");
+    (!is_module && name.parse::<LevelFilter>().is_err()).then_some(name)
 }
 
 /// The level that a word was probably meant to be.
-fn level_like(word: &str) -> Option<&'static str> {
-    let known = WORDS.iter().map(|(word, _)| (*word).to_owned());
-    let like = most_like(&word.to_ascii_lowercase(), known)?;
-    WORDS.iter().find(|(word, _)| *word == like).map(|(_, level)| *level)
+fn closest_level(name: &str) -> Option<&'static str> {
+    let known = LEVEL_NAMES.iter().map(|(name, _)| (*name).to_owned());
+    let closest = most_similar(&name.to_ascii_lowercase(), known)?;
+    LEVEL_NAMES.iter().find(|(name, _)| *name == closest).map(|(_, level)| *level)
 }
 
 /// For the message that refuses a text: the level that a word in it was probably meant to be.
-pub(super) fn advice(text: &str) -> Option<String> {
-    let words = || text.split(',').filter_map(unknown_word);
-    let word = words().find(|word| level_like(word).is_some()).or_else(|| words().next())?;
+pub(super) fn hint(text: &str) -> Option<String> {
+    let names = || text.split(',').filter_map(unknown_name);
+    let name = names().find(|name| closest_level(name).is_some()).or_else(|| names().next())?;
     let levels = "levels are error, warn, info, debug, trace and off";
-    Some(match level_like(word) {
-        Some(level) => format!("{word:?} is none, did you mean {level:?}? The {levels}"),
-        None => format!("{word:?} is none, and the {levels}"),
+    Some(match closest_level(name) {
+        Some(level) => format!("{name:?} is none, did you mean {level:?}? The {levels}"),
+        None => format!("{name:?} is none, and the {levels}"),
     })
 }
 
@@ -98,7 +100,7 @@ fn is_warning(level: &str) -> bool {
 
 impl Default for LogLevel {
     fn default() -> Self {
-        Self { written: "info".to_owned(), filter: "info".to_owned() }
+        Self { original: "info".to_owned(), filter: "info".to_owned() }
     }
 }
 
@@ -108,7 +110,7 @@ impl AsRef<str> for LogLevel {
     }
 }
 
-impl Setting for LogLevel {
+impl SettingValue for LogLevel {
     const ALLOWED: &'static str = "a level or a list of MODULE=LEVEL";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
@@ -116,7 +118,7 @@ impl Setting for LogLevel {
     }
 
     fn show(&self) -> Option<Value> {
-        Some(Value::String(self.written.clone()))
+        Some(Value::String(self.original.clone()))
     }
 }
 
@@ -141,8 +143,8 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_should_be_a_level_is_refused_with_the_nearest_one() {
-        for (text, word, level) in [
+    fn a_misspelled_level_is_rejected_with_the_closest_one() {
+        for (text, name, level) in [
             ("verbose", "verbose", "debug"),
             ("err", "err", "error"),
             ("notice", "notice", "info"),
@@ -150,21 +152,21 @@ mod tests {
             ("info,orbweb::peers=debug,tracee", "tracee", "trace"),
         ] {
             assert_eq!(LogLevel::parse(text), None, "{text}");
-            let advice = advice(text).expect("advice");
-            let begin = format!("{word:?} is none, did you mean {level:?}?");
-            assert!(advice.starts_with(&begin), "{advice}");
+            let hint_text = hint(text).expect("advice");
+            let prefix = format!("{name:?} is none, did you mean {level:?}?");
+            assert!(hint_text.starts_with(&prefix), "{hint_text}");
         }
         assert_eq!(LogLevel::parse("quinn"), None, "nothing else would be logged");
-        assert!(advice("quinn").expect("advice").contains("levels are error, warn, info"));
+        assert!(hint("quinn").expect("advice").contains("levels are error, warn, info"));
     }
 
     #[test]
-    fn modules_may_stand_without_a_level() {
+    fn modules_may_appear_without_a_level() {
         let warnings = |text| LogLevel::parse(text).expect("a filter").warnings();
         assert!(warnings("info,quinn")[0].contains("\"quinn\", which is taken for a module"));
-        for sound in ["info", "WARN", "off", "info,orbweb::peers=debug", "orbweb", "info,quinn=off"]
+        for valid in ["info", "WARN", "off", "info,orbweb::peers=debug", "orbweb", "info,quinn=off"]
         {
-            assert_eq!(warnings(sound), [""; 0], "{sound}");
+            assert_eq!(warnings(valid), [""; 0], "{valid}");
         }
         assert_eq!(LogLevel::parse("a=b=c"), None);
     }

@@ -1,7 +1,7 @@
 //! The configuration of a node: every setting, where its value came from, and how it is checked.
 //! The command line reads it and gives it to the node, and does so again on SIGHUP.
 //!
-//! [`knobs::knobs`] lists every key once: file, environment, flags, `config show` and error messages
+//! [`settings::settings`] lists every key once: file, environment, flags, `config show` and error messages
 //! all go by that list.
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,61 +13,61 @@ use std::time::Duration;
 use crate::protocol::ids::{NodeName, SLOTS_DEFAULT};
 
 pub mod address;
-mod advice;
+mod aliases;
 pub mod api_key;
-pub mod bounds;
 pub mod channels;
 mod check;
+mod env_vars;
 pub mod error;
 mod events;
 mod gatewayworker;
+mod hints;
 pub mod hook;
 pub mod import;
-pub mod knobs;
 pub mod layers;
-mod likeness;
+pub mod limits;
 pub mod log_level;
 pub mod network;
 mod outbox;
+pub mod permissions;
 mod ports;
-mod private;
-mod published;
+mod private_channels;
 mod pusher;
 pub mod quota;
-pub mod rights;
 pub mod secret;
 mod secret_files;
-pub mod setting;
+pub mod settings;
 mod show;
+mod similarity;
 pub mod size;
-mod synonyms;
 #[cfg(test)]
 mod tests;
 pub mod token_key;
 mod traces;
-mod variables;
+pub mod value;
+mod weak_secrets;
 pub mod web_origin;
 
 pub use address::{HostPort, MESH_PORT_DEFAULT};
 pub use api_key::{ApiKey, ApiKeys, ApiRight};
-pub use bounds::Bounds;
-pub use channels::{Channels, Namespace, SlowReader};
+pub use channels::{Channels, Namespace, SlowConsumerPolicy};
 pub use error::{ConfigError, Problem, SettingOrigin};
 pub use events::EventsConfig;
 pub use gatewayworker::GatewayWorkerConfig;
 pub use hook::{Hook, HookList, HookName, OnFailure};
-pub use layers::{Layers, Surroundings};
+pub use layers::{Layers, ProcessEnv};
+pub use limits::ClientLimits;
 pub use log_level::LogLevel;
 pub use network::Network;
 pub use outbox::OutboxConfig;
 pub use ports::{PortAddress, PortLimits, PortProtocol, PortsConfig, RedisConfig, WorkermanConfig};
 pub use pusher::{PusherApp, PusherApps, PusherConfig};
 pub use quota::Quota;
-pub use secret::SecretText;
-pub use setting::MeshListen;
+pub use secret::SecretString;
 pub use size::ByteSize;
 pub use token_key::TokenKey;
 pub use traces::TracesConfig;
+pub use value::MeshListen;
 
 /// Maximum number of copies of a publication. The ring gives each slot one spare node beyond them.
 pub const COPIES_MAX: u8 = 5;
@@ -96,11 +96,11 @@ pub struct Config {
     /// Peers to ask for the way into the cluster.
     pub join: Vec<HostPort>,
     /// The cluster's secret.
-    pub secret: Option<SecretText>,
+    pub secret: Option<SecretString>,
     /// A file with the cluster's secret.
     pub secret_file: Option<PathBuf>,
     /// The previous secret, accepted from peers while it is being replaced.
-    pub previous_secret: Option<SecretText>,
+    pub previous_secret: Option<SecretString>,
     /// A file with the previous secret.
     pub previous_secret_file: Option<PathBuf>,
     /// Certificates for the links, from an operator's own authority.
@@ -138,7 +138,7 @@ pub struct Config {
     /// Client connections.
     pub client: ClientConfig,
     /// How much one client may ask for.
-    pub bounds: Bounds,
+    pub bounds: ClientLimits,
     /// Limits of one user.
     pub per_user: Quota,
     /// Limits of one client address.
@@ -283,7 +283,7 @@ impl ClientConfig {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TokenConfig {
     /// The key of HS256.
-    pub hmac_secret: Option<SecretText>,
+    pub hmac_secret: Option<SecretString>,
     /// A file with that key.
     pub hmac_secret_file: Option<PathBuf>,
     /// Further keys.
@@ -359,7 +359,7 @@ impl Default for Config {
             dev: false,
             dev_anywhere: false,
             client: ClientConfig::default(),
-            bounds: Bounds::default(),
+            bounds: ClientLimits::default(),
             per_user: Quota::default(),
             per_address: Quota::default(),
             session: SessionConfig::default(),
@@ -373,7 +373,10 @@ impl Default for Config {
             outbox: OutboxConfig::default(),
             traces: TracesConfig::default(),
             log: LogConfig::default(),
-            channels: Channels { private_prefix: private::USUAL.to_owned(), ..Channels::default() },
+            channels: Channels {
+                private_prefix: private_channels::DEFAULT_PREFIX.to_owned(),
+                ..Channels::default()
+            },
             origins: BTreeMap::new(),
         }
     }
@@ -415,15 +418,15 @@ impl Default for ClientConfig {
 
 impl Config {
     /// Whether peers are wanted: an address for them, a seed, or a secret is configured.
-    pub fn mesh_wanted(&self) -> bool {
-        self.mesh_named() || self.has_secret()
+    pub fn mesh_enabled(&self) -> bool {
+        self.has_mesh_addresses() || self.has_secret()
     }
 
     /// The address to listen on for peers (UDP); `None` for a node alone.
     pub fn mesh_address(&self) -> Option<SocketAddr> {
         let any = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), MESH_PORT_DEFAULT);
         let configured = self.mesh_listen.map(|listen| listen.0);
-        configured.or_else(|| self.mesh_wanted().then_some(any))
+        configured.or_else(|| self.mesh_enabled().then_some(any))
     }
 
     /// The URL of this node's HTTP side that others are told. `bound` is the address that it listens on. An
@@ -447,7 +450,7 @@ impl Config {
 
     /// Applies to channels what other settings mean for them. Development mode allows everything,
     /// and adds a namespace `chat` unless there is one.
-    fn complete_channels(&mut self) {
+    fn derive_channel_options(&mut self) {
         self.channels.dev = self.dev;
         self.channels.private_prefix = self.private_prefix().unwrap_or_default().to_owned();
         self.channels.status.allow_subscribe = self.client.allow_status;
@@ -457,14 +460,14 @@ impl Config {
     }
 
     /// Whether a key for connect tokens is configured, here or in a file.
-    fn takes_tokens(&self) -> bool {
+    fn has_token_keys(&self) -> bool {
         let TokenConfig { hmac_secret, hmac_secret_file, keys, jwks_url, .. } = &self.token;
         let secret = hmac_secret.is_some() || hmac_secret_file.is_some();
         secret || !keys.is_empty() || jwks_url.is_some()
     }
 
     /// Whether a seed or an address for peers is configured.
-    fn mesh_named(&self) -> bool {
+    fn has_mesh_addresses(&self) -> bool {
         !self.join.is_empty() || self.mesh_listen.is_some() || self.mesh_advertise.is_some()
     }
 

@@ -9,25 +9,29 @@ use super::address::AddressError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
-    bits: u8,
+    prefix_len: u8,
 }
 
 impl Network {
     /// Whether an address is in it.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        let same_kind = address.is_ipv4() == self.address.is_ipv4();
-        let unlike = number(address) ^ number(self.address);
-        same_kind && unlike.checked_shr((width(address) - self.bits).into()).unwrap_or(0) == 0
+        let same_family = address.is_ipv4() == self.address.is_ipv4();
+        let differing_bits = to_u128(address) ^ to_u128(self.address);
+        same_family
+            && differing_bits
+                .checked_shr((address_bits(address) - self.prefix_len).into())
+                .unwrap_or(0)
+                == 0
     }
 }
 
 /// Bits of an address of this kind.
-fn width(address: IpAddr) -> u8 {
+fn address_bits(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }
 
-fn number(address: IpAddr) -> u128 {
+fn to_u128(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => v4.to_bits().into(),
         IpAddr::V6(v6) => v6.to_bits(),
@@ -38,21 +42,27 @@ impl FromStr for Network {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let (address, bits) = match text.split_once('/') {
-            Some((address, bits)) => (address, Some(bits.parse().map_err(|_| AddressError)?)),
+        let (address, prefix_len) = match text.split_once('/') {
+            Some((address, prefix_len)) => {
+                (address, Some(prefix_len.parse().map_err(|_| AddressError)?))
+            }
             None => (text, None),
         };
         let address: IpAddr = address.parse().map_err(|_| AddressError)?;
-        let bits = bits.unwrap_or(width(address));
-        if bits <= width(address) { Ok(Self { address, bits }) } else { Err(AddressError) }
+        let prefix_len = prefix_len.unwrap_or(address_bits(address));
+        if prefix_len <= address_bits(address) {
+            Ok(Self { address, prefix_len })
+        } else {
+            Err(AddressError)
+        }
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.bits == width(self.address) {
+        match self.prefix_len == address_bits(self.address) {
             true => write!(f, "{}", self.address),
-            false => write!(f, "{}/{}", self.address, self.bits),
+            false => write!(f, "{}/{}", self.address, self.prefix_len),
         }
     }
 }
@@ -62,8 +72,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn networks_hold_what_begins_like_them() {
-        let holds = |network: &str, address: &str| {
+    fn a_network_contains_the_addresses_with_its_prefix() {
+        let contains = |network: &str, address: &str| {
             let network: Network = network.parse().expect(network);
             network.contains(address.parse().expect(address))
         };
@@ -76,7 +86,7 @@ mod tests {
             ("fd00::/8", "fd12::1"),
             ("::/0", "::1"),
         ] {
-            assert!(holds(network, address), "{network} {address}");
+            assert!(contains(network, address), "{network} {address}");
         }
         for (network, address) in [
             ("10.0.0.0/8", "11.0.0.1"),
@@ -84,12 +94,12 @@ mod tests {
             ("0.0.0.0/0", "::1"),
             ("fd00::/8", "fe00::1"),
         ] {
-            assert!(!holds(network, address), "{network} {address}");
+            assert!(!contains(network, address), "{network} {address}");
         }
     }
 
     #[test]
-    fn what_is_no_network_is_refused() {
+    fn invalid_networks_are_rejected() {
         for text in ["", "10.0.0.0/33", "::/129", "10.0.0/8", "10.0.0.0/", "host", "10.0.0.1:80"] {
             assert_eq!(text.parse::<Network>(), Err(AddressError), "{text}");
         }

@@ -1,13 +1,13 @@
 //! Settings for a table of PostgreSQL whose rows become publications.
 use std::path::PathBuf;
 
-use super::SecretText;
+use super::SecretString;
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OutboxConfig {
     /// The URL of the database, which may hold a password; `None` = there is no such table.
-    pub database: Option<SecretText>,
+    pub database: Option<SecretString>,
     /// A file with that URL.
     pub database_file: Option<PathBuf>,
     /// The name of the table.

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use toml::Value;
 
-use super::check::overlap;
-use super::setting::{Raw, Setting};
-use super::{ByteSize, Config, GatewayWorkerConfig, HostPort, SecretText};
+use super::check::addresses_overlap;
+use super::value::{Raw, SettingValue};
+use super::{ByteSize, Config, GatewayWorkerConfig, HostPort, SecretString};
 
 /// Shortest password of a port that other machines reach. They can try very many in a second.
 const PASSWORD_BYTES_MIN: usize = 16;
@@ -40,9 +40,9 @@ impl PortProtocol {
 
 /// A host with a port that must be written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ToldAddress(pub HostPort);
+pub struct AdvertisedAddress(pub HostPort);
 
-impl Setting for ToldAddress {
+impl SettingValue for AdvertisedAddress {
     const ALLOWED: &'static str = "HOST:PORT";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
@@ -81,9 +81,9 @@ pub struct RedisConfig {
     /// Its address; `None` = closed.
     pub listen: Option<PortAddress>,
     /// How processes reach it, if not at its own address.
-    pub advertise: Option<ToldAddress>,
+    pub advertise: Option<AdvertisedAddress>,
     /// A password that gives all rights.
-    pub password: Option<SecretText>,
+    pub password: Option<SecretString>,
     /// A file with that password.
     pub password_file: Option<PathBuf>,
     /// Whether keys of the server API are passwords.
@@ -144,7 +144,7 @@ impl PortAddress {
 
     fn collides_with(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Tcp(one), Self::Tcp(other)) => overlap(*one, *other),
+            (Self::Tcp(one), Self::Tcp(other)) => addresses_overlap(*one, *other),
             _ => self == other,
         }
     }
@@ -159,7 +159,7 @@ impl fmt::Display for PortAddress {
     }
 }
 
-impl Setting for PortAddress {
+impl SettingValue for PortAddress {
     const ALLOWED: &'static str = "a port on 127.0.0.1, an IP address with a port, or unix:/PATH";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
@@ -185,7 +185,7 @@ impl RedisConfig {
     }
 
     /// The problem that other machines could use the port at `listen` without a password, or guess it.
-    pub fn exposure_at(&self, listen: Option<&PortAddress>) -> Option<String> {
+    pub fn exposure_error(&self, listen: Option<&PortAddress>) -> Option<String> {
         let listen = listen.filter(|listen| listen.is_public())?;
         if !self.has_password() {
             return Some(format!(
@@ -201,7 +201,7 @@ impl RedisConfig {
 
 impl PortsConfig {
     /// The addresses of the open ports.
-    pub fn open(&self) -> impl Iterator<Item = (PortProtocol, &PortAddress)> {
+    pub fn enabled(&self) -> impl Iterator<Item = (PortProtocol, &PortAddress)> {
         let all = [
             (PortProtocol::Redis, &self.redis.listen),
             (PortProtocol::Channel, &self.workerman.channel_listen),
@@ -216,23 +216,23 @@ impl PortsConfig {
             PortProtocol::Redis => self.redis.limits,
             PortProtocol::Channel | PortProtocol::GlobalData => self.workerman.limits,
         };
-        self.open().map(|(protocol, _)| u64::from(limits(protocol).connections_max)).sum()
+        self.enabled().map(|(protocol, _)| u64::from(limits(protocol).connections_max)).sum()
     }
 }
 
 impl Config {
-    pub(super) fn port_conflicts(&self, found: &mut Vec<String>) {
+    pub(super) fn port_conflicts(&self, problems: &mut Vec<String>) {
         let PortsConfig { redis, workerman, shared_namespace } = &self.ports;
         if let Some(name) = shared_namespace
             && !self.channels.namespaces.contains_key(name)
         {
-            found.push(format!(
+            problems.push(format!(
                 "`processes.shared_namespace` is {name:?}, and there is no such namespace: add the table `[namespaces.{name}]`"
             ));
         }
-        found.extend(redis.exposure_at(redis.listen.as_ref()));
+        problems.extend(redis.exposure_error(redis.listen.as_ref()));
         if redis.api_keys && self.api.keys.is_empty() && self.api.keys_file.is_none() {
-            found.push(
+            problems.push(
                 "`redis.api_keys` makes the keys of the server API passwords, and there are none: set `api.keys`"
                     .to_owned(),
             );
@@ -244,18 +244,20 @@ impl Config {
             ("gatewayworker.listen", listen),
             ("gatewayworker.workers_listen", listen.and(Some(workers_listen))),
         ];
-        let mut taken: Vec<_> =
-            others.into_iter().filter_map(|(key, at)| Some((key, PortAddress::Tcp(at?)))).collect();
-        for (protocol, address) in self.ports.open() {
+        let mut taken: Vec<_> = others
+            .into_iter()
+            .filter_map(|(key, addr)| Some((key, PortAddress::Tcp(addr?))))
+            .collect();
+        for (protocol, address) in self.ports.enabled() {
             let key = protocol.listen_key();
             if protocol != PortProtocol::Redis && address.is_public() && !workerman.listen_anywhere
             {
-                found.push(format!(
+                problems.push(format!(
                     "`{key}` is {address}, and the protocol has no password: everybody who reaches it can make objects in your PHP processes. Listen on 127.0.0.1, or set `workerman.listen_anywhere` if only your own machines reach that address"
                 ));
             }
             if let Some((other, _)) = taken.iter().find(|(_, other)| other.collides_with(address)) {
-                found.push(format!("`{key}` ({address}) needs another address than `{other}`"));
+                problems.push(format!("`{key}` ({address}) needs another address than `{other}`"));
             }
             taken.push((key, address.clone()));
         }
@@ -265,24 +267,24 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::knobs::knobs;
+    use crate::config::settings::settings;
 
-    fn conflicts(settings: &[(&str, &str)]) -> String {
+    fn conflicts(pairs: &[(&str, &str)]) -> String {
         let mut config = Config::default();
-        for (key, value) in settings {
-            let knob = knobs().find(|knob| knob.key == *key).expect(key);
-            assert!(knob.set(&mut config, Raw::Text(value)), "{key} = {value}");
+        for (key, value) in pairs {
+            let setting = settings().find(|setting| setting.key == *key).expect(key);
+            assert!(setting.set(&mut config, Raw::Text(value)), "{key} = {value}");
         }
-        let mut found = Vec::new();
-        config.port_conflicts(&mut found);
-        found.join("\n")
+        let mut problems = Vec::new();
+        config.port_conflicts(&mut problems);
+        problems.join("\n")
     }
 
     #[test]
     fn a_bare_port_is_on_loopback() {
-        let shown = |raw| PortAddress::read(raw).map(|address| address.to_string());
-        assert_eq!(shown(Raw::Toml(&Value::Integer(6379))).as_deref(), Some("127.0.0.1:6379"));
-        for (text, read) in [
+        let displayed = |raw| PortAddress::read(raw).map(|address| address.to_string());
+        assert_eq!(displayed(Raw::Toml(&Value::Integer(6379))).as_deref(), Some("127.0.0.1:6379"));
+        for (text, expected) in [
             ("2206", Some("127.0.0.1:2206")),
             ("[::]:1", Some("[::]:1")),
             ("unix:/run/a", Some("unix:/run/a")),
@@ -291,12 +293,12 @@ mod tests {
             ("70000", None),
             ("0.0.0.0", None),
         ] {
-            assert_eq!(shown(Raw::Text(text)).as_deref(), read, "{text}");
+            assert_eq!(displayed(Raw::Text(text)).as_deref(), expected, "{text}");
         }
     }
 
     #[test]
-    fn other_machines_reach_a_port_only_with_a_password_or_an_explicit_setting() {
+    fn a_public_port_needs_a_password_or_an_explicit_opt_in() {
         let (redis, key) = (("redis.listen", "0.0.0.0:6379"), "0123456789abcdef");
         assert!(conflicts(&[redis]).contains("set `redis.password` or `redis.api_keys`"));
         assert!(conflicts(&[redis, ("redis.password", "short")]).contains("at least 16"));
@@ -320,8 +322,8 @@ mod tests {
 
     #[test]
     fn each_port_needs_its_own_address() {
-        let twice = [("redis.listen", "unix:/a"), ("workerman.channel_listen", "unix:/a")];
-        assert!(conflicts(&twice).ends_with("another address than `redis.listen`"));
+        let duplicate = [("redis.listen", "unix:/a"), ("workerman.channel_listen", "unix:/a")];
+        assert!(conflicts(&duplicate).ends_with("another address than `redis.listen`"));
         assert!(conflicts(&[("redis.listen", "8000")]).ends_with("than `listen`"));
         assert_eq!(conflicts(&[("redis.listen", "0"), ("workerman.channel_listen", "0")]), "");
     }

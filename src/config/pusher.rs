@@ -4,8 +4,8 @@ use toml::{Table, Value};
 use super::Config;
 use super::channels::Channels;
 use super::hook::HookName;
-use super::secret::SecretText;
-use super::setting::{Raw, Setting, toml_lists};
+use super::secret::SecretString;
+use super::value::{Raw, SettingValue, parse_toml_lists};
 
 /// Everything that an app can have.
 const FIELDS: [&str; 11] = [
@@ -22,7 +22,7 @@ const FIELDS: [&str; 11] = [
     "webman_names",
 ];
 /// Longest id, key and secret in bytes. Other servers make some of 20 to 40.
-const WORD_BYTES_MAX: usize = 128;
+const CREDENTIAL_BYTES_MAX: usize = 128;
 
 /// One app.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ pub struct PusherApp {
     /// The key, which everybody may know.
     pub key: String,
     /// The secret with which the application signs.
-    pub secret: SecretText,
+    pub secret: SecretString,
     /// The namespace that has its channels.
     pub namespace: String,
     /// Whether clients may send events to each other.
@@ -62,41 +62,42 @@ pub struct PusherConfig {
     pub apps: PusherApps,
 }
 
-impl Setting for PusherApps {
+impl SettingValue for PusherApps {
     const ALLOWED: &'static str =
         "a list of apps, each a table with `id`, `key`, `secret` and `namespace`";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
-        read(raw).ok()
+        parse_apps(raw).ok()
     }
 
     fn show(&self) -> Option<Value> {
-        Some(Value::Array(self.0.iter().map(|app| Value::Table(app.shown())).collect()))
+        Some(Value::Array(self.0.iter().map(|app| Value::Table(app.to_masked_toml())).collect()))
     }
 }
 
 /// The fault of a list of apps, without a secret.
-pub(super) fn advice(raw: Raw<'_>) -> Option<String> {
-    read(raw).err()
+pub(super) fn hint(raw: Raw<'_>) -> Option<String> {
+    parse_apps(raw).err()
 }
 
-fn read(raw: Raw<'_>) -> Result<PusherApps, String> {
-    let written;
+fn parse_apps(raw: Raw<'_>) -> Result<PusherApps, String> {
+    let parsed;
     let entries = match raw {
         Raw::Text(text) if text.trim().is_empty() => return Ok(PusherApps::default()),
         Raw::Text(text) => {
-            written = toml_lists(text).ok_or("it isn't a list in TOML")?;
-            &written
+            parsed = parse_toml_lists(text).ok_or("it isn't a list in TOML")?;
+            &parsed
         }
         Raw::Toml(Value::Array(entries)) => entries,
         Raw::Toml(_) => return Err("each app begins with the line [[pusher.apps]]".to_owned()),
     };
     let mut apps: Vec<PusherApp> = Vec::new();
-    for (at, entry) in (1..).zip(entries) {
-        let app = entry.as_table().ok_or("it isn't a table".to_owned()).and_then(PusherApp::read);
-        let app = app.map_err(|why| format!("app {at}: {why}"))?;
+    for (index, entry) in (1..).zip(entries) {
+        let app =
+            entry.as_table().ok_or("it isn't a table".to_owned()).and_then(PusherApp::from_table);
+        let app = app.map_err(|reason| format!("app {index}: {reason}"))?;
         if let Some(other) = apps.iter().find(|other| other.id == app.id || other.key == app.key) {
-            return Err(format!("app {at} has the id or the key of the app {:?}", other.id));
+            return Err(format!("app {index} has the id or the key of the app {:?}", other.id));
         }
         apps.push(app);
     }
@@ -104,31 +105,31 @@ fn read(raw: Raw<'_>) -> Result<PusherApps, String> {
 }
 
 impl PusherApp {
-    fn read(table: &Table) -> Result<Self, String> {
+    fn from_table(table: &Table) -> Result<Self, String> {
         if let Some(other) = table.keys().find(|key| !FIELDS.contains(&key.as_str())) {
             return Err(format!("it has no field `{other}`, only `{}`", FIELDS.join("`, `")));
         }
-        let word = |name: &str| {
+        let required_string = |name: &str| {
             let text = match table.get(name) {
                 Some(Value::Integer(number)) => Some(number.to_string()),
                 value => value.and_then(Value::as_str).map(str::to_owned),
             };
-            let fits = |text: &String| {
+            let is_valid = |text: &String| {
                 let printable = text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
-                printable && (1..=WORD_BYTES_MAX).contains(&text.len())
+                printable && (1..=CREDENTIAL_BYTES_MAX).contains(&text.len())
             };
-            text.filter(fits).ok_or_else(|| {
-                format!("`{name}` must be 1 to {WORD_BYTES_MAX} printable characters without spaces and colons")
+            text.filter(is_valid).ok_or_else(|| {
+                format!("`{name}` must be 1 to {CREDENTIAL_BYTES_MAX} printable characters without spaces and colons")
             })
         };
-        let key = word("key")?;
+        let key = required_string("key")?;
         if key.contains(['/', '?', '#', '%']) {
             return Err("`key` is a part of addresses, and can't have / ? # %".to_owned());
         }
         Ok(Self {
-            id: word("id")?,
-            secret: SecretText::new(&word("secret")?),
-            namespace: word("namespace")?,
+            id: required_string("id")?,
+            secret: SecretString::new(&required_string("secret")?),
+            namespace: required_string("namespace")?,
             client_events: field(table, "client_events")?,
             allowed_origins: field(table, "allowed_origins")?,
             connections_max: field(table, "connections_max")?,
@@ -140,7 +141,7 @@ impl PusherApp {
         })
     }
 
-    fn shown(&self) -> Table {
+    fn to_masked_toml(&self) -> Table {
         let mut table = Table::new();
         for (name, value) in [
             ("id", self.id.show()),
@@ -167,34 +168,34 @@ impl PusherApp {
 }
 
 /// A field that may be missing.
-fn field<T: Setting + Default>(table: &Table, name: &str) -> Result<T, String> {
+fn field<T: SettingValue + Default>(table: &Table, name: &str) -> Result<T, String> {
     let Some(value) = table.get(name) else { return Ok(T::default()) };
     T::read(Raw::Toml(value)).ok_or_else(|| format!("`{name}` must be {}", T::ALLOWED))
 }
 
 impl Config {
-    pub(super) fn pusher_conflicts(&self, found: &mut Vec<String>) {
+    pub(super) fn pusher_conflicts(&self, problems: &mut Vec<String>) {
         let Channels { namespaces, .. } = &self.channels;
         let apps = &self.pusher.apps.0;
         for PusherApp { id, namespace, .. } in apps {
             if !namespaces.contains_key(namespace) {
-                found.push(format!(
+                problems.push(format!(
                     "the app {id:?} of `pusher.apps` has the namespace {namespace:?}, and there is no table `[namespaces.{namespace}]`"
                 ));
             }
         }
-        for (at, app) in apps.iter().enumerate() {
-            let begins = |other: &PusherApp| app.user_prefix.starts_with(&other.user_prefix);
-            let mixed = apps.iter().enumerate().find(|(other_at, other)| {
-                let same_room = other.namespace == app.namespace;
-                if same_room {
+        for (index, app) in apps.iter().enumerate() {
+            let has_prefix_of = |other: &PusherApp| app.user_prefix.starts_with(&other.user_prefix);
+            let colliding = apps.iter().enumerate().find(|(other_index, other)| {
+                let same_namespace = other.namespace == app.namespace;
+                if same_namespace {
                     other.user_prefix != app.user_prefix
                 } else {
-                    *other_at != at && begins(other)
+                    *other_index != index && has_prefix_of(other)
                 }
             });
-            if let Some((_, other)) = mixed {
-                found.push(format!(
+            if let Some((_, other)) = colliding {
+                problems.push(format!(
                     "the apps {:?} and {:?} of `pusher.apps` would share users with the same ids: give apps with different namespaces a `user_prefix` each, none of which begins with another, and apps with the same namespace the same one",
                     other.id, app.id
                 ));
@@ -212,22 +213,22 @@ mod tests {
 
     fn problems(apps: &str) -> String {
         let text = format!("{apps}\n[namespaces.a]\n[namespaces.b]\n");
-        Config::of_text(&text).map_or_else(|error| error.to_string(), |_| String::new())
+        Config::from_toml(&text).map_or_else(|error| error.to_string(), |_| String::new())
     }
 
     #[test]
     fn an_app_is_read_and_its_secret_is_never_shown() {
-        let config = Config::of_text(&format!("[[pusher.apps]]\n{ONE}[namespaces.a]"));
+        let config = Config::from_toml(&format!("[[pusher.apps]]\n{ONE}[namespaces.a]"));
         let config = config.expect("sound");
         let app = &config.pusher.apps.0[0];
         assert_eq!((&*app.id, app.secret.expose(), app.client_events), ("1", "s3cret", false));
         assert!(!config.to_toml().contains("s3cret"));
-        let wrong = problems(&format!("[[pusher.apps]]\n{ONE}typo = 1"));
-        assert!(wrong.contains("no field `typo`") && !wrong.contains("s3cret"), "{wrong}");
+        let invalid = problems(&format!("[[pusher.apps]]\n{ONE}typo = 1"));
+        assert!(invalid.contains("no field `typo`") && !invalid.contains("s3cret"), "{invalid}");
     }
 
     #[test]
-    fn apps_that_would_mix_users_are_refused() {
+    fn apps_whose_user_ids_would_collide_are_rejected() {
         let two = |namespace: &str, prefixes: [&str; 2]| {
             problems(&format!(
                 "[[pusher.apps]]\n{ONE}user_prefix = \"{}\"\n[[pusher.apps]]\nid = 2\nkey = \"l\"\nsecret = \"s\"\nnamespace = \"{namespace}\"\nuser_prefix = \"{}\"",

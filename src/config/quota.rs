@@ -15,7 +15,7 @@ pub struct Quota {
 
 impl Quota {
     /// Whether it limits anything.
-    pub fn limits(&self) -> bool {
+    pub fn has_limits(&self) -> bool {
         *self != Self::default()
     }
 }

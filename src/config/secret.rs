@@ -9,9 +9,9 @@ pub const MASK: &str = "********";
 
 /// A secret as the operator wrote it. `Debug` and `Display` show [`MASK`].
 #[derive(Clone, PartialEq, Eq)]
-pub struct SecretText(String);
+pub struct SecretString(String);
 
-impl SecretText {
+impl SecretString {
     /// Wraps the text; white space around it is not part of it.
     pub fn new(text: &str) -> Self {
         Self(text.trim().to_owned())
@@ -23,13 +23,13 @@ impl SecretText {
     }
 }
 
-impl fmt::Debug for SecretText {
+impl fmt::Debug for SecretString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(MASK)
     }
 }
 
-impl fmt::Display for SecretText {
+impl fmt::Display for SecretString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(MASK)
     }
@@ -52,14 +52,14 @@ pub fn masked_url(text: &str) -> String {
         None => MASK.to_owned(),
         Some((name, _)) => format!("{name}:{MASK}"),
     };
-    let (place, query) = rest.split_once('?').map_or((rest, None), |(a, b)| (a, Some(b)));
+    let (location, query) = rest.split_once('?').map_or((rest, None), |(a, b)| (a, Some(b)));
     let masked = |part: &str| match part.split_once('=') {
         None => MASK.to_owned(),
         Some((name, _)) => format!("{name}={MASK}"),
     };
     let query = query.map(|query| query.split('&').map(masked).collect::<Vec<_>>().join("&"));
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
-    format!("{scheme}://{user}{place}{query}")
+    format!("{scheme}://{user}{location}{query}")
 }
 
 /// A value for people: see [`masked_url`].
@@ -79,8 +79,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_keeps_all_but_its_secrets() {
-        for (url, shown) in [
+    fn only_the_secrets_in_a_url_are_masked() {
+        for (url, displayed) in [
             ("https://a.example:8443/v1/traces", "https://a.example:8443/v1/traces"),
             ("http://[::1]:80/@x", "http://[::1]:80/@x"),
             ("https://bob:pa:ss@a.example/v1", "https://bob:********@a.example/v1"),
@@ -89,14 +89,14 @@ mod tests {
             ("https://a.example/v1?key=abc&x", "https://a.example/v1?key=********&********"),
             ("no url: a@b?c=d", "no url: a@b?c=d"),
         ] {
-            assert_eq!(masked_url(url), shown);
-            assert_eq!(masked_url(shown), shown);
+            assert_eq!(masked_url(url), displayed);
+            assert_eq!(masked_url(displayed), displayed);
         }
     }
 
     #[test]
-    fn a_secret_shows_nothing_of_itself() {
-        let secret = SecretText::new(" hunter2-hunter2\n");
+    fn a_secret_is_masked_in_debug_and_display() {
+        let secret = SecretString::new(" hunter2-hunter2\n");
         assert_eq!(secret.expose(), "hunter2-hunter2");
         assert_eq!(
             format!("{secret} {secret:?} {:?}", Some(&secret)),

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::error::{ConfigError, Problem};
-use super::knobs::{API_KEY_ALLOWED, HMAC_SECRET_ALLOWED, is_api_key, is_hmac_secret};
-use super::secret::{MASK, SecretText};
+use super::secret::{MASK, SecretString};
+use super::settings::{API_KEY_ALLOWED, HMAC_SECRET_ALLOWED, is_api_key, is_hmac_secret};
 use super::{Config, SettingOrigin};
 use crate::peers::Secret;
 use crate::reading::text::read_text;
@@ -14,7 +14,7 @@ use crate::reading::text::read_text;
 /// The shortest secret: a key of the server API.
 const SECRET_LEN_MIN: usize = 16;
 /// The longest ending that names of files usually have.
-const ENDING_LEN_MAX: usize = 5;
+const EXTENSION_LEN_MAX: usize = 5;
 
 impl Config {
     /// Reads the secrets that are given as files, and checks those of the cluster. Afterwards `secret`,
@@ -29,21 +29,21 @@ impl Config {
             problems.extend(read_cluster_secret(keys, secret, file.as_deref()).err());
         }
         problems.extend(self.read_token_secret().err());
-        problems.extend(self.read_token_keys().err().map(without_secret));
+        problems.extend(self.read_token_keys().err().map(mask_secret_path));
         problems.extend(self.read_api_keys().err());
         problems.extend(self.read_redis_password().err());
         problems.extend(self.read_outbox_database().err());
-        problems.extend(self.read_hook_secrets().err().map(without_secret));
+        problems.extend(self.read_hook_secrets().err().map(mask_secret_path));
         if problems.is_empty() { Ok(self) } else { Err(ConfigError::Invalid(problems)) }
     }
 
     /// Reads the key of connect tokens, if it is in a file.
     pub fn read_token_secret(&mut self) -> Result<(), Problem> {
         let Some(path) = &self.token.hmac_secret_file else { return Ok(()) };
-        let unfit = |reason: String| unfit("token.hmac_secret_file", path, reason);
-        let secret = read_line(path).map_err(unfit)?;
+        let unusable = |reason: String| unusable_file("token.hmac_secret_file", path, reason);
+        let secret = read_single_line(path).map_err(unusable)?;
         if !self.dev && !is_hmac_secret(secret.expose()) {
-            return Err(unfit(format!("it must hold {HMAC_SECRET_ALLOWED}")));
+            return Err(unusable(format!("it must hold {HMAC_SECRET_ALLOWED}")));
         }
         self.token.hmac_secret = Some(secret);
         Ok(())
@@ -52,68 +52,83 @@ impl Config {
     /// Reads the keys of the server API, if they are in a file.
     pub fn read_api_keys(&mut self) -> Result<(), Problem> {
         let Some(path) = &self.api.keys_file else { return Ok(()) };
-        let keys = read_text(path).and_then(|text| api_keys(&text));
-        self.api.keys.plain = keys.map_err(|reason| unfit("api.keys_file", path, reason))?;
-        self.api.keys.doubled().map_or(Ok(()), |twice| Err(Problem::Conflict(twice)))
+        let keys = read_text(path).and_then(|text| parse_api_keys(&text));
+        self.api.keys.unnamed =
+            keys.map_err(|reason| unusable_file("api.keys_file", path, reason))?;
+        self.api
+            .keys
+            .duplicate_error()
+            .map_or(Ok(()), |duplicate| Err(Problem::Conflict(duplicate)))
     }
 
     fn read_redis_password(&mut self) -> Result<(), Problem> {
         let redis = &mut self.ports.redis;
         let Some(path) = &redis.password_file else { return Ok(()) };
-        let password = read_line(path).map_err(|why| unfit("redis.password_file", path, why))?;
+        let password = read_single_line(path)
+            .map_err(|reason| unusable_file("redis.password_file", path, reason))?;
         redis.password = Some(password);
-        redis.exposure_at(redis.listen.as_ref()).map_or(Ok(()), |it| Err(Problem::Conflict(it)))
+        redis.exposure_error(redis.listen.as_ref()).map_or(Ok(()), |it| Err(Problem::Conflict(it)))
     }
 
     fn read_outbox_database(&mut self) -> Result<(), Problem> {
         let Some(path) = &self.outbox.database_file else { return Ok(()) };
-        let database = read_line(path);
+        let database = read_single_line(path);
         self.outbox.database =
-            Some(database.map_err(|reason| unfit("outbox.database_file", path, reason))?);
+            Some(database.map_err(|reason| unusable_file("outbox.database_file", path, reason))?);
         Ok(())
     }
 
     /// If a secret and a file for it come from different layers, only the one of the higher layer
     /// stays. In the same layer, they exclude each other.
-    pub(super) fn settle_secrets(&mut self) {
+    pub(super) fn resolve_secret_precedence(&mut self) {
         let Self { origins, token, api, outbox, ports, .. } = self;
         let (previous, file) = (&mut self.previous_secret, &mut self.previous_secret_file);
-        settle(origins, "secret", &mut self.secret, &mut self.secret_file);
-        settle(origins, "previous_secret", previous, file);
-        settle(origins, "token.hmac_secret", &mut token.hmac_secret, &mut token.hmac_secret_file);
-        settle(origins, "api.keys", &mut api.keys.plain, &mut api.keys_file);
-        settle(
+        keep_higher_layer(origins, "secret", &mut self.secret, &mut self.secret_file);
+        keep_higher_layer(origins, "previous_secret", previous, file);
+        keep_higher_layer(
+            origins,
+            "token.hmac_secret",
+            &mut token.hmac_secret,
+            &mut token.hmac_secret_file,
+        );
+        keep_higher_layer(origins, "api.keys", &mut api.keys.unnamed, &mut api.keys_file);
+        keep_higher_layer(
             origins,
             "redis.password",
             &mut ports.redis.password,
             &mut ports.redis.password_file,
         );
-        settle(origins, "outbox.database", &mut outbox.database, &mut outbox.database_file);
+        keep_higher_layer(
+            origins,
+            "outbox.database",
+            &mut outbox.database,
+            &mut outbox.database_file,
+        );
     }
 }
 
-fn settle<T: Default>(
+fn keep_higher_layer<T: Default>(
     origins: &BTreeMap<String, SettingOrigin>,
     key: &str,
-    text: &mut T,
+    inline: &mut T,
     file: &mut Option<PathBuf>,
 ) {
     let layer = |key: &str| origins.get(key).map_or(0, SettingOrigin::layer);
     match layer(key).cmp(&layer(&format!("{key}_file"))) {
         Ordering::Greater => *file = None,
-        Ordering::Less => *text = T::default(),
+        Ordering::Less => *inline = T::default(),
         Ordering::Equal => {}
     }
 }
 
-fn unfit(key: &'static str, path: &Path, reason: String) -> Problem {
-    without_secret(Problem::UnfitFile { key, path: path.to_owned(), reason })
+fn unusable_file(key: &'static str, path: &Path, reason: String) -> Problem {
+    mask_secret_path(Problem::UnusableFile { key, path: path.to_owned(), reason })
 }
 
 /// Hides the path in an error if it may be a secret that was given in the place of its file.
-fn without_secret(problem: Problem) -> Problem {
+fn mask_secret_path(problem: Problem) -> Problem {
     match problem {
-        Problem::UnfitFile { key, path, .. } if may_be_secret(&path) => Problem::UnfitFile {
+        Problem::UnusableFile { key, path, .. } if may_be_secret(&path) => Problem::UnusableFile {
             key,
             path: MASK.into(),
             reason: "no file has this name; if it is the secret itself, put it into a file"
@@ -127,31 +142,32 @@ fn without_secret(problem: Problem) -> Problem {
 /// exists is a mistyped path.
 fn may_be_secret(path: &Path) -> bool {
     let long = path.iter().any(|part| part.len() >= SECRET_LEN_MIN);
-    let ending = path.extension().is_some_and(|ending| ending.len() <= ENDING_LEN_MAX);
-    let mut folders = path.ancestors().skip(1).filter(|folder| folder.file_name().is_some());
-    long && !ending && !path.exists() && !folders.any(Path::is_dir)
+    let extension = path.extension().is_some_and(|extension| extension.len() <= EXTENSION_LEN_MAX);
+    let mut dirs = path.ancestors().skip(1).filter(|dir| dir.file_name().is_some());
+    long && !extension && !path.exists() && !dirs.any(Path::is_dir)
 }
 
 /// Reads the secret if it is in a file, and checks it as the links will.
 fn read_cluster_secret(
     [key, file_key]: [&'static str; 2],
-    secret: &mut Option<SecretText>,
+    secret: &mut Option<SecretString>,
     file: Option<&Path>,
 ) -> Result<(), Problem> {
     if let Some(path) = file {
-        *secret = Some(read_line(path).map_err(|reason| unfit(file_key, path, reason))?);
+        *secret =
+            Some(read_single_line(path).map_err(|reason| unusable_file(file_key, path, reason))?);
     }
     let checked = secret.as_ref().map(|secret| Secret::parse(secret.expose()));
     match (checked.transpose(), file) {
         (Ok(_), _) => Ok(()),
-        (Err(error), Some(path)) => Err(unfit(file_key, path, error.to_string())),
+        (Err(error), Some(path)) => Err(unusable_file(file_key, path, error.to_string())),
         (Err(error), None) => Err(Problem::Conflict(format!("`{key}`: {error}"))),
     }
 }
 
 /// The only line of a file. With several lines the key would depend on the kind of their ends.
-fn read_line(path: &Path) -> Result<SecretText, String> {
-    let secret = SecretText::new(&read_text(path)?);
+fn read_single_line(path: &Path) -> Result<SecretString, String> {
+    let secret = SecretString::new(&read_text(path)?);
     match secret.expose() {
         "" => Err("the file is empty".to_owned()),
         text if text.contains('\n') => {
@@ -162,16 +178,16 @@ fn read_line(path: &Path) -> Result<SecretText, String> {
 }
 
 /// The keys in the text of a file, one a line. A comment begins with `#`, on its own line or after a key.
-fn api_keys(text: &str) -> Result<Vec<SecretText>, String> {
+fn parse_api_keys(text: &str) -> Result<Vec<SecretString>, String> {
     let mut keys = Vec::new();
-    for (at, line) in text.lines().enumerate() {
+    for (index, line) in text.lines().enumerate() {
         let line = line.trim();
         let commented = line.split_once(char::is_whitespace);
         let commented = commented.filter(|(_, rest)| rest.trim_start().starts_with('#'));
         match commented.map_or(line, |(key, _)| key) {
             key if key.is_empty() || key.starts_with('#') => {}
-            key if is_api_key(key) => keys.push(SecretText::new(key)),
-            _ => return Err(format!("line {} must be {API_KEY_ALLOWED}", at + 1)),
+            key if is_api_key(key) => keys.push(SecretString::new(key)),
+            _ => return Err(format!("line {} must be {API_KEY_ALLOWED}", index + 1)),
         }
     }
     if keys.is_empty() { Err("it holds no key".to_owned()) } else { Ok(keys) }
@@ -182,19 +198,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_in_the_place_of_its_file_is_not_shown() {
+    fn a_secret_passed_as_a_path_is_masked() {
         for secret in [
             "Nbr2/dHrV0xJ9pQm5sT8uWyZ1aB3cD4eF6gH7iK+LMo=",
             "/br2odHrV0xJ9pQm5sT8uWyZ1aB3cD4eF6gH7iK+LMo=",
             "fedcba98765432100123456789abcdef",
             "correct horse battery staple",
         ] {
-            let said = unfit("secret_file", Path::new(secret), "No such file".to_owned());
-            let said = said.to_string();
-            assert!(said.starts_with("cannot use ********, which `secret_file` names: no file"));
+            let message =
+                unusable_file("secret_file", Path::new(secret), "No such file".to_owned());
+            let message = message.to_string();
+            assert!(message.starts_with("cannot use ********, which `secret_file` names: no file"));
             assert!(
-                secret.split('/').all(|part| part.is_empty() || !said.contains(part)),
-                "{said}"
+                secret.split('/').all(|part| part.is_empty() || !message.contains(part)),
+                "{message}"
             );
         }
         for path in [
@@ -203,9 +220,9 @@ mod tests {
             "secret-of-the-shop.txt",
             "/etc/the-secret-of-the-shop",
         ] {
-            let said = unfit("secret_file", Path::new(path), "No such file".to_owned());
+            let message = unusable_file("secret_file", Path::new(path), "No such file".to_owned());
             assert_eq!(
-                said.to_string(),
+                message.to_string(),
                 format!("cannot use {path}, which `secret_file` names: No such file")
             );
         }

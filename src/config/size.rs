@@ -3,7 +3,7 @@ use std::fmt;
 
 use toml::Value;
 
-use super::setting::{Raw, Setting};
+use super::value::{Raw, SettingValue};
 
 /// A number of bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -34,11 +34,11 @@ impl ByteSize {
             None => (text.strip_suffix('b').unwrap_or(&text), 1),
         };
         let number = number.trim();
-        if let Ok(whole) = number.parse::<u64>() {
-            return whole.checked_mul(factor).map(Self);
+        if let Ok(integer) = number.parse::<u64>() {
+            return integer.checked_mul(factor).map(Self);
         }
-        let plain = number.bytes().all(|b| b.is_ascii_digit() || b == b'.');
-        let bytes = number.parse::<f64>().ok().filter(|_| plain)? * factor as f64;
+        let is_decimal = number.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+        let bytes = number.parse::<f64>().ok().filter(|_| is_decimal)? * factor as f64;
         (bytes < i64::MAX as f64).then_some(Self(bytes as u64))
     }
 }
@@ -55,7 +55,7 @@ impl fmt::Display for ByteSize {
     }
 }
 
-impl Setting for ByteSize {
+impl SettingValue for ByteSize {
     const ALLOWED: &'static str = "a size such as \"2GiB\" or \"512MB\", or a number of bytes";
 
     fn read(raw: Raw<'_>) -> Option<Self> {
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn human_readable_sizes_are_parsed() {
         for (text, bytes) in [
             ("2GiB", 2 << 30),
             ("2 gib", 2 << 30),
@@ -94,10 +94,10 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_shown_as_they_are_read() {
+    fn sizes_round_trip() {
         for bytes in [0, 1, 1000, 1024, 3 << 29, 5 << 30] {
-            let shown = ByteSize(bytes).to_string();
-            assert_eq!(ByteSize::parse(&shown), Some(ByteSize(bytes)), "{shown}");
+            let displayed = ByteSize(bytes).to_string();
+            assert_eq!(ByteSize::parse(&displayed), Some(ByteSize(bytes)), "{displayed}");
         }
     }
 }

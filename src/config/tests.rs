@@ -15,23 +15,23 @@ const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 /// The layers from which a test loads a configuration.
 #[derive(Default)]
-struct Given {
+struct Sources {
     file: Option<tempfile::NamedTempFile>,
     flags: Vec<Flag>,
     environment: BTreeMap<String, String>,
 }
 
-fn file(text: &str) -> Given {
+fn file(text: &str) -> Sources {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(text.as_bytes()).expect("a writable file");
-    Given { file: Some(file), ..Given::default() }
+    Sources { file: Some(file), ..Sources::default() }
 }
 
-fn flag(name: &str, value: &str) -> Given {
-    Given::default().flag(name, value)
+fn flag(name: &str, value: &str) -> Sources {
+    Sources::default().flag(name, value)
 }
 
-impl Given {
+impl Sources {
     fn flag(mut self, key: &str, value: &str) -> Self {
         let flag = format!("--{}", key.replace(['_', '.'], "-"));
         self.flags.push(Flag { key: key.to_owned(), flag, value: value.to_owned() });
@@ -50,9 +50,9 @@ impl Given {
     fn load(&self) -> Result<Config, ConfigError> {
         let layers =
             Layers { file: self.file.as_ref().map(|_| self.path()), flags: self.flags.clone() };
-        let around =
-            Surroundings { environment: self.environment.clone(), host: "web 1".to_owned() };
-        Config::load(&layers, &around)
+        let process_env =
+            ProcessEnv { environment: self.environment.clone(), hostname: "web 1".to_owned() };
+        Config::load(&layers, &process_env)
     }
 
     fn config(&self) -> Config {
@@ -70,8 +70,8 @@ impl Given {
 }
 
 #[test]
-fn nothing_given_is_one_node_on_loopback() {
-    let config = Given::default().config();
+fn the_default_is_one_node_on_loopback() {
+    let config = Sources::default().config();
     assert_eq!(config.listen.to_string(), "127.0.0.1:8000");
     assert_eq!(config.mesh_address(), None);
     assert_eq!(config.name.as_str(), "web-1");
@@ -79,7 +79,7 @@ fn nothing_given_is_one_node_on_loopback() {
 }
 
 #[test]
-fn the_default_name_tells_nodes_of_one_host_apart() {
+fn the_default_name_distinguishes_nodes_on_one_host() {
     assert_eq!(flag("listen", "127.0.0.1:8001").config().name.as_str(), "web-1-8001");
 }
 
@@ -102,9 +102,9 @@ fn flags_override_environment_overrides_file() {
 }
 
 #[test]
-fn lists_come_in_every_layer() {
-    let shown = |given: Given| {
-        given
+fn lists_can_be_set_in_every_layer() {
+    let displayed = |sources: Sources| {
+        sources
             .env("ORBWEB_SECRET", SECRET)
             .config()
             .join
@@ -112,9 +112,9 @@ fn lists_come_in_every_layer() {
             .map(ToString::to_string)
             .collect::<Vec<_>>()
     };
-    assert_eq!(shown(file("join = [\"a\", \"b:1\"]")), ["a:7400", "b:1"]);
-    assert_eq!(shown(Given::default().env("ORBWEB_JOIN", "a, b:1,")), ["a:7400", "b:1"]);
-    assert_eq!(shown(flag("join", "a").flag("join", "b:1")), ["a:7400", "b:1"]);
+    assert_eq!(displayed(file("join = [\"a\", \"b:1\"]")), ["a:7400", "b:1"]);
+    assert_eq!(displayed(Sources::default().env("ORBWEB_JOIN", "a, b:1,")), ["a:7400", "b:1"]);
+    assert_eq!(displayed(flag("join", "a").flag("join", "b:1")), ["a:7400", "b:1"]);
     let proxies = flag("client.trusted_proxies", "10.0.0.1").flag("client.trusted_proxies", "::1");
     assert_eq!(proxies.config().client.trusted_proxies.len(), 2);
 }
@@ -132,7 +132,10 @@ fn channels_and_namespaces_are_read() {
     assert_eq!((chat.history_size, chat.history_ttl), (50, Duration::from_secs(300)));
     assert!(chat.recovery && chat.presence && chat.join_leave && !chat.allow_publish);
     assert_eq!(config.channels.namespaces["bare"], Namespace::default());
-    assert!(config.channels.plain.allow_subscribe && config.channels.plain.allow_publish);
+    assert!(
+        config.channels.without_namespace.allow_subscribe
+            && config.channels.without_namespace.allow_publish
+    );
     assert_eq!(config.channels.inbox.history_size, 7);
     assert!(config.channels.inbox.recovery, "the inbox's other defaults hold");
 }
@@ -152,7 +155,7 @@ fn namespaces_may_have_dots_in_their_names() {
 
 #[test]
 fn unknown_keys_are_errors_that_suggest_known_ones() {
-    for (text, said) in [
+    for (text, expected) in [
         ("copis = 2", "unknown key `copis` (file FILE); did you mean `copies`?"),
         (
             "mesh-listen = \"a\"",
@@ -169,14 +172,14 @@ fn unknown_keys_are_errors_that_suggest_known_ones() {
         ("zebra = 1", "unknown key `zebra` (file FILE)"),
         ("[zebra]\nx = 1", "unknown key `zebra` (file FILE)"),
     ] {
-        assert_eq!(file(text).error(), said);
+        assert_eq!(file(text).error(), expected);
     }
     let long = format!("{} = 1", "copies_".repeat(20_000));
     assert!(file(&long).error().ends_with("_` (file FILE)"), "it is compared with none");
 }
 
 #[test]
-fn a_file_of_centrifugo_is_named_with_the_command_that_translates_it() {
+fn a_centrifugo_file_gets_a_hint_about_config_import() {
     for text in [
         "{\"client\": {\"allowed_origins\": []}, \"http_api\": {\"key\": \"k\"}}",
         "[http_api]\nkey = \"k\"",
@@ -189,8 +192,8 @@ fn a_file_of_centrifugo_is_named_with_the_command_that_translates_it() {
 }
 
 #[test]
-fn wrong_values_name_key_value_origin_and_what_is_allowed() {
-    for (given, said) in [
+fn invalid_value_errors_name_key_value_origin_and_allowed_values() {
+    for (sources, expected) in [
         (file("copies = 9"), "`copies` is 9 (file FILE), but must be a whole number from 1 to 5"),
         (
             file("copies = \"two\""),
@@ -205,7 +208,7 @@ fn wrong_values_name_key_value_origin_and_what_is_allowed() {
             "`degraded` is \"maybe\" (flag --degraded), but must be half, refuse or accept",
         ),
         (
-            Given::default().env("ORBWEB_DRAIN_TIMEOUT", "soon"),
+            Sources::default().env("ORBWEB_DRAIN_TIMEOUT", "soon"),
             "`drain_timeout` is \"soon\" (environment ORBWEB_DRAIN_TIMEOUT), but must be a duration from 0s to 1h",
         ),
         (
@@ -242,7 +245,7 @@ fn wrong_values_name_key_value_origin_and_what_is_allowed() {
         ),
         (file("client = 5"), "`client` is 5 (file FILE), but must be a table of keys"),
     ] {
-        assert_eq!(given.error(), said);
+        assert_eq!(sources.error(), expected);
     }
 }
 
@@ -250,21 +253,21 @@ fn wrong_values_name_key_value_origin_and_what_is_allowed() {
 fn values_may_have_quotes_in_a_file_as_in_variables() {
     let text = "copies = \"3\"\n[channels]\npresence = \"TRUE\"\nhistory_size = \"100\"\nhistory_ttl = \"5m\"";
     let config = file(text).config();
-    assert_eq!((config.copies, config.channels.plain.history_size), (3, 100));
-    assert!(config.channels.plain.presence);
+    assert_eq!((config.copies, config.channels.without_namespace.history_size), (3, 100));
+    assert!(config.channels.without_namespace.presence);
 }
 
 #[test]
 fn a_url_is_shown_without_its_secrets() {
-    let given = file("[traces]\nurl = \"https://bob:hunter2@c.example/v1?key=hunter2\"");
-    let shown = given.config().to_toml();
-    assert!(shown.contains("https://bob:********@c.example/v1?key=********"), "{shown}");
+    let sources = file("[traces]\nurl = \"https://bob:hunter2@c.example/v1?key=hunter2\"");
+    let displayed = sources.config().to_toml();
+    assert!(displayed.contains("https://bob:********@c.example/v1?key=********"), "{displayed}");
     let error = file("[traces]\nurl = \"htps://bob:hunter2@c.example\"").error();
     assert!(error.contains("htps://bob:********@c.example"), "{error}");
 }
 
 #[test]
-fn of_very_many_unknown_keys_the_first_are_told() {
+fn only_the_first_of_many_unknown_keys_are_reported() {
     let text: String = (0..50_000).map(|n| format!("unknown_{n} = 1\n")).collect();
     let error = file(&text).error();
     assert!(
@@ -274,21 +277,21 @@ fn of_very_many_unknown_keys_the_first_are_told() {
 }
 
 #[test]
-fn wrong_secrets_are_not_shown() {
-    for (given, key) in [
+fn invalid_secrets_are_masked() {
+    for (sources, key) in [
         (file("[token]\nhmac_secret = \"hunter2\""), "token.hmac_secret"),
         (file("[api]\nkeys = [\"hunter2\"]"), "api.keys"),
         (file("secret = 2"), "secret"),
     ] {
-        let error = given.error();
+        let error = sources.error();
         assert!(error.starts_with(&format!("`{key}` is ******** (file FILE)")), "{error}");
     }
 }
 
 #[test]
-fn contradictions_name_both_knobs() {
+fn conflicts_name_both_settings() {
     let namespace = |text: &str| file(&format!("[namespaces.x]\n{text}"));
-    for (given, words) in [
+    for (sources, fragments) in [
         (flag("join", "a"), vec!["`join` (flag --join)", "orbweb secret", "secret_file"]),
         (flag("mesh_listen", "0.0.0.0"), vec!["`mesh_listen`", "orbweb secret"]),
         (flag("mesh_advertise", "a"), vec!["`mesh_advertise`", "orbweb secret"]),
@@ -359,15 +362,15 @@ fn contradictions_name_both_knobs() {
         ),
         (file("[namespaces.\"a b\"]"), vec!["namespace \"a b\"", "1 to 64 letters"]),
     ] {
-        let error = given.error();
-        for word in words {
-            assert!(error.contains(word), "{error:?} lacks {word:?}");
+        let error = sources.error();
+        for fragment in fragments {
+            assert!(error.contains(fragment), "{error:?} lacks {fragment:?}");
         }
     }
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
+fn all_problems_are_reported_at_once() {
     let error = file("copies = 0\nzebra = 1\njoin = [\"a\"]").error();
     assert_eq!(error.lines().count(), 3, "{error}");
     let text = "[channels]\nhistory_size = \"many\"\nhistory_ttl = \"5m\"\nrecovery = true";
@@ -377,7 +380,7 @@ fn all_problems_are_told_at_once() {
 }
 
 #[test]
-fn a_file_that_is_not_toml_is_an_error_with_its_place() {
+fn invalid_toml_is_reported_with_its_location() {
     for (text, line, hint) in [
         ("copies = \nslots = 3", 1, ""),
         (
@@ -399,51 +402,52 @@ fn a_file_that_is_not_toml_is_an_error_with_its_place() {
 }
 
 #[test]
-fn a_file_is_read_as_editors_save_it() {
+fn bom_and_crlf_are_accepted_and_utf16_is_rejected() {
     assert_eq!(file("\u{feff}copies = 3\r\nslots = 64\r\n").config().slots, 64);
     let error = file("c\0o\0p\0").error();
     assert!(error.starts_with("cannot read the configuration file FILE: it is UTF-16"), "{error}");
 }
 
 #[test]
-fn a_secret_opens_the_mesh() {
-    let mesh =
-        |given: Given| given.flag("secret", SECRET).config().mesh_address().map(|a| a.to_string());
-    assert_eq!(mesh(Given::default()).as_deref(), Some("0.0.0.0:7400"));
+fn a_secret_enables_the_mesh() {
+    let mesh = |sources: Sources| {
+        sources.flag("secret", SECRET).config().mesh_address().map(|a| a.to_string())
+    };
+    assert_eq!(mesh(Sources::default()).as_deref(), Some("0.0.0.0:7400"));
     assert_eq!(mesh(flag("mesh_listen", "::1")).as_deref(), Some("[::1]:7400"));
     assert_eq!(mesh(flag("mesh_listen", "127.0.0.1:0")).as_deref(), Some("127.0.0.1:0"));
 }
 
 #[test]
-fn others_are_told_a_url_that_they_can_reach() {
-    let url = |given: Given, bound: &str| {
-        given.flag("secret", SECRET).config().client_url(bound.parse().expect("an address"))
+fn the_advertised_url_is_reachable() {
+    let url = |sources: Sources, bound: &str| {
+        sources.flag("secret", SECRET).config().client_url(bound.parse().expect("an address"))
     };
-    assert_eq!(url(Given::default(), "127.0.0.1:8123"), "http://127.0.0.1:8123");
-    assert_eq!(url(Given::default(), "0.0.0.0:8000"), "http://127.0.0.1:8000");
+    assert_eq!(url(Sources::default(), "127.0.0.1:8123"), "http://127.0.0.1:8123");
+    assert_eq!(url(Sources::default(), "0.0.0.0:8000"), "http://127.0.0.1:8000");
     assert_eq!(url(flag("mesh_advertise", "n1:7"), "0.0.0.0:8000"), "http://n1:8000");
     assert_eq!(url(flag("client_url", "https://x.org/"), "0.0.0.0:8000"), "https://x.org");
 }
 
 #[test]
-fn dev_brings_a_chat_unless_there_is_one() {
+fn dev_adds_a_chat_namespace_unless_one_exists() {
     let config = flag("dev", "true").config();
     assert!(config.channels.dev && config.channels.namespaces["chat"].presence);
     let own = file("dev = true\n[namespaces.chat]\npresence = false").config();
     assert_eq!(own.channels.namespaces["chat"], Namespace::default());
-    assert!(!Given::default().config().channels.dev);
+    assert!(!Sources::default().config().channels.dev);
 }
 
 #[test]
-fn dev_listens_outside_loopback_if_that_is_said() {
+fn dev_anywhere_allows_a_non_loopback_address() {
     let config =
         flag("dev", "true").flag("dev_anywhere", "true").flag("listen", "0.0.0.0:8000").config();
     assert!(config.channels.dev && !config.listen.ip().is_loopback());
 }
 
 #[test]
-fn warnings_say_what_is_hardly_meant() {
-    assert!(Given::default().config().warnings()[0].contains("no client can connect"));
+fn likely_mistakes_cause_warnings() {
+    assert!(Sources::default().config().warnings()[0].contains("no client can connect"));
     assert!(flag("dev", "true").config().warnings()[0].contains("`dev` is on"));
     assert_eq!(flag("client.allow_anonymous", "true").config().warnings(), [""; 0]);
     let origins = "https://a.org,wss://a.org,null,https://a.org:99999,http://localhost:*";
@@ -456,18 +460,21 @@ fn warnings_say_what_is_hardly_meant() {
 }
 
 #[test]
-fn config_show_is_as_it_was() {
-    let shown = file("copies = 3\n[namespaces.chat]\nhistory_size = 100\nhistory_ttl = \"5m\"")
+fn config_show_matches_the_golden_file() {
+    let displayed = file("copies = 3\n[namespaces.chat]\nhistory_size = 100\nhistory_ttl = \"5m\"")
         .env("ORBWEB_SECRET", SECRET)
         .env("ORBWEB_API_KEYS", "0123456789abcdef,fedcba9876543210")
         .flag("name", "n1")
         .flag("join", "a,b:1");
-    let text = shown.config().to_toml().replace(&shown.path().display().to_string(), "orbweb.toml");
+    let text = displayed
+        .config()
+        .to_toml()
+        .replace(&displayed.path().display().to_string(), "orbweb.toml");
     assert_eq!(text, include_str!("tests/show.toml"));
 }
 
 #[test]
-fn what_config_show_shows_gives_the_same_configuration() {
+fn config_show_output_round_trips() {
     let chat = "history_size = 100\nhistory_ttl = \"5m\"";
     let config = file(&format!("dev = true\n[namespaces.chat]\n{chat}\n[namespaces.\"a.b\"]"));
     let config = config.config();

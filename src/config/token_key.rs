@@ -7,8 +7,8 @@ use url::{Host, Url};
 
 use super::Config;
 use super::error::Problem;
-use super::secret::{MASK, SecretText, masked_url};
-use super::setting::{Raw, Setting};
+use super::secret::{MASK, SecretString, masked_url};
+use super::value::{Raw, SettingValue};
 use crate::reading::text::read_text;
 
 /// Longest id of a key in bytes. Ids are names or hashes.
@@ -31,12 +31,12 @@ orbweb_cores::named_enum! {
 
 impl Algorithm {
     /// Whether two sides share one secret, in place of a private and a public key.
-    pub fn has_secret(self) -> bool {
+    pub fn is_symmetric(self) -> bool {
         matches!(self, Self::Hs256 | Self::Hs384 | Self::Hs512)
     }
 
     /// The algorithm of this name.
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| algorithm.name() == name)
     }
 }
@@ -47,7 +47,7 @@ pub struct TokenKey {
     /// The only algorithm that the key is for.
     pub algorithm: Algorithm,
     /// The key: text for HS256 and its like, else a public key in PEM.
-    pub key: Option<SecretText>,
+    pub key: Option<SecretString>,
     /// A file with the key.
     pub file: Option<PathBuf>,
     /// The `kid` of the tokens that the key signs; `None` = it may have signed any.
@@ -68,13 +68,13 @@ impl TokenPurpose {
     pub const SUBSCRIBE: &str = "subscribe";
 }
 
-impl Setting for TokenKey {
+impl SettingValue for TokenKey {
     const ALLOWED: &'static str = "a list of keys: each a table with `algorithm` and either `key` or `file`, `id` if tokens name it, and `purpose = \"subscribe\"` if it signs subscription tokens alone, or a text alone, which is a secret for HS256";
     const HAS_SPACES: bool = true;
 
     fn read(raw: Raw<'_>) -> Option<Self> {
         if let Some(text) = raw.text() {
-            let (algorithm, key) = (Algorithm::Hs256, Some(SecretText::new(text)));
+            let (algorithm, key) = (Algorithm::Hs256, Some(SecretString::new(text)));
             return Some(Self { algorithm, key, file: None, id: None, purpose: None });
         }
         let Raw::Toml(Value::Table(table)) = raw else {
@@ -93,8 +93,8 @@ impl Setting for TokenKey {
             return None;
         }
         Some(Self {
-            algorithm: Algorithm::of(text("algorithm")??)?,
-            key: key.map(SecretText::new),
+            algorithm: Algorithm::from_name(text("algorithm")??)?,
+            key: key.map(SecretString::new),
             file: file.map(PathBuf::from),
             id: id.map(str::to_owned),
             purpose: match text("purpose")? {
@@ -127,12 +127,12 @@ impl Config {
     /// The warning that others could exchange the keys that the node fetches.
     pub(super) fn jwks_warning(&self) -> Option<String> {
         let url = Url::parse(self.token.jwks_url.as_ref()?).ok()?;
-        let here = match url.host()? {
+        let is_local = match url.host()? {
             Host::Domain(name) => name == "localhost",
             Host::Ipv4(address) => address.is_loopback(),
             Host::Ipv6(address) => address.is_loopback(),
         };
-        (url.scheme() == "http" && !here).then(|| format!(
+        (url.scheme() == "http" && !is_local).then(|| format!(
             "`token.jwks_url` is {}, so everybody on the way there can put in a key of their own and be every user: use https://",
             masked_url(url.as_str())
         ))
@@ -142,9 +142,9 @@ impl Config {
     pub fn read_token_keys(&mut self) -> Result<(), Problem> {
         for key in &mut self.token.keys {
             let Some(path) = &key.file else { continue };
-            let unfit =
-                |reason| Problem::UnfitFile { key: "token.keys", path: path.clone(), reason };
-            key.key = Some(SecretText::new(&read_text(path).map_err(unfit)?));
+            let unusable =
+                |reason| Problem::UnusableFile { key: "token.keys", path: path.clone(), reason };
+            key.key = Some(SecretString::new(&read_text(path).map_err(unusable)?));
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ mod tests {
         let key = read(r#"{ algorithm = "ES256", file = "/k.pub", id = "a" }"#).expect("a key");
         assert_eq!((key.algorithm, key.id.as_deref()), (Algorithm::Es256, Some("a")));
         assert_eq!(read("\"secret\"").map(|key| key.algorithm), Some(Algorithm::Hs256));
-        for wrong in [
+        for invalid in [
             r#"{ file = "/k.pub" }"#,
             r#"{ algorithm = "none", key = "k" }"#,
             r#"{ algorithm = "RS256" }"#,
@@ -173,12 +173,12 @@ mod tests {
             r#"{ algorithm = "RS256", file = "/k.pub", purpose = "connect" }"#,
             "7",
         ] {
-            assert_eq!(read(wrong), None, "{wrong}");
+            assert_eq!(read(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn keys_that_others_could_exchange_are_a_reason_for_a_warning() {
+    fn a_remote_jwks_url_without_tls_causes_a_warning() {
         for (url, warned) in [
             ("http://login.internal/jwks", true),
             ("http://10.0.0.1/jwks", true),
@@ -190,16 +190,16 @@ mod tests {
             let mut config = Config::default();
             config.token.jwks_url = Some(url.to_owned());
             let warnings = config.warnings();
-            let told = warnings.iter().any(|warning| warning.contains("`token.jwks_url`"));
-            assert_eq!(told, warned, "{url}");
+            let has_warning = warnings.iter().any(|warning| warning.contains("`token.jwks_url`"));
+            assert_eq!(has_warning, warned, "{url}");
         }
     }
 
     #[test]
-    fn a_key_is_shown_without_its_text() {
+    fn a_key_is_shown_without_its_secret() {
         let key = r#"{ algorithm = "HS512", key = "hunter2", purpose = "subscribe" }"#;
-        let shown = read(key).expect("a key").show().expect("a table").to_string();
-        assert!(shown.contains("HS512") && !shown.contains("hunter2"), "{shown}");
-        assert!(shown.contains("purpose = \"subscribe\""), "{shown}");
+        let displayed = read(key).expect("a key").show().expect("a table").to_string();
+        assert!(displayed.contains("HS512") && !displayed.contains("hunter2"), "{displayed}");
+        assert!(displayed.contains("purpose = \"subscribe\""), "{displayed}");
     }
 }

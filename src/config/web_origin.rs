@@ -40,7 +40,7 @@ impl OriginPattern {
             None => "",
         };
         let is_simple = entry.matches('*').count() <= 1 && !entry.contains(['{', '?']);
-        let text = serialized(entry).filter(|_| is_simple && rest != entry);
+        let text = normalize(entry).filter(|_| is_simple && rest != entry);
         let form = match text {
             Some(text) => OriginForm::Text(text),
             None if rest.contains('/') || !rest.contains(['*', '?', '{', '[']) => {
@@ -56,11 +56,11 @@ impl OriginPattern {
         Ok(Self { form, any_port })
     }
 
-    /// Whether it matches this origin, which must be in the form that [`serialized`] gives.
-    pub fn is_like(&self, origin: &str) -> bool {
+    /// Whether it matches this origin, which must be in the form that [`normalize`] gives.
+    pub fn matches(&self, origin: &str) -> bool {
         let origin = if self.any_port { without_port(origin) } else { origin };
         let text = match &self.form {
-            OriginForm::Glob(pattern) => return pattern.fits(origin),
+            OriginForm::Glob(pattern) => return pattern.matches(origin),
             OriginForm::Text(text) => text,
         };
         let Some((start, end)) = text.split_once('*') else { return origin == text };
@@ -70,27 +70,28 @@ impl OriginPattern {
 }
 
 /// An origin in the one form that is compared; `None` if no page can have it.
-pub fn serialized(origin: &str) -> Option<String> {
+pub fn normalize(origin: &str) -> Option<String> {
     let Some((scheme, rest)) = origin.split_once("://") else {
         return (origin == "null").then(|| origin.to_owned());
     };
-    if !is_web(scheme) {
+    if !is_http_scheme(scheme) {
         // Origins of apps and browser extensions don't follow these rules.
         return Some(origin.to_ascii_lowercase());
     }
     let url = Url::parse(origin).ok()?;
-    let more = url.query().is_some() || url.fragment().is_some() || rest.contains(['/', '\\', '@']);
-    (!more).then(|| url.origin().ascii_serialization())
+    let has_extra_parts =
+        url.query().is_some() || url.fragment().is_some() || rest.contains(['/', '\\', '@']);
+    (!has_extra_parts).then(|| url.origin().ascii_serialization())
 }
 
 /// Whether an origin belongs to the host that a request names. A request names no scheme, so if it
 /// names no port, the default port of the origin's scheme is meant.
-pub fn is_of_host(origin: &str, host: &str) -> bool {
+pub fn matches_host(origin: &str, host: &str) -> bool {
     let Some((scheme, _)) = origin.split_once("://") else { return false };
-    !host.is_empty() && serialized(&format!("{scheme}://{host}")).is_some_and(|own| own == origin)
+    !host.is_empty() && normalize(&format!("{scheme}://{host}")).is_some_and(|own| own == origin)
 }
 
-fn is_web(scheme: &str) -> bool {
+fn is_http_scheme(scheme: &str) -> bool {
     ["http", "https"].iter().any(|web| scheme.eq_ignore_ascii_case(web))
 }
 
@@ -107,11 +108,11 @@ mod tests {
 
     fn allows(entry: &str, origin: &str) -> bool {
         let pattern = OriginPattern::parse(entry).expect(entry);
-        serialized(origin).is_some_and(|origin| pattern.is_like(&origin))
+        normalize(origin).is_some_and(|origin| pattern.matches(&origin))
     }
 
     #[test]
-    fn entries_match_as_browsers_write_origins() {
+    fn entries_match_normalized_origins() {
         for (entry, origin) in [
             ("https://Example.ORG", "https://example.org"),
             ("HTTPS://example.org:443", "https://example.org"),
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_never_match_is_told_with_its_reason() {
+    fn an_entry_that_can_never_match_is_rejected_with_the_reason() {
         for (entry, reason) in [
             ("example.org", "scheme"),
             ("wss://example.org", "https://"),
@@ -174,8 +175,8 @@ mod tests {
             ("https://exa%mple.org", "host or port"),
             ("https://", "host or port"),
         ] {
-            let said = OriginPattern::parse(entry).expect_err(entry);
-            assert!(said.contains(reason), "{entry}: {said}");
+            let message = OriginPattern::parse(entry).expect_err(entry);
+            assert!(message.contains(reason), "{entry}: {message}");
         }
     }
 
@@ -189,7 +190,7 @@ mod tests {
             ("http://[::1]:8000", "[::1]:8000"),
             ("https://xn--bcher-kva.example", "bücher.example"),
         ] {
-            assert!(is_of_host(origin, host), "{origin} {host}");
+            assert!(matches_host(origin, host), "{origin} {host}");
         }
         for (origin, host) in [
             ("https://a.org", "a.org:80"),
@@ -199,7 +200,7 @@ mod tests {
             ("http://a.org", "a.org/"),
             ("http://a.org", "b.org"),
         ] {
-            assert!(!is_of_host(origin, host), "{origin} {host}");
+            assert!(!matches_host(origin, host), "{origin} {host}");
         }
     }
 }

@@ -10,15 +10,15 @@
 //! - [`mutant`]: rules of the cores that a test build can switch off.
 //! - [`protocol`]: the types that all parts share: ids, channels, client frames, peer frames, codes.
 //! - [`small_map`]: a map that is small while it has few entries.
-//! - [`durations`]: counts how long something took.
-//! - `named`: defines enums whose values have a text each.
+//! - [`histogram`]: counts how long something took.
+//! - `named_enum`: defines enums whose values have a text each.
 #![forbid(unsafe_code)]
 
 pub mod delivery;
 pub mod disk;
-pub mod durations;
+pub mod histogram;
 pub mod mutant;
-mod named;
+mod named_enum;
 pub mod ownership;
 pub mod protocol;
 pub mod small_map;

@@ -31,24 +31,24 @@ rules! {
     /// Gateways tell a claimant their interest before it serves, and compare it with the new owner at once.
     InterestInClaims = "interest-in-claims",
     /// A leaving node stays until others have what it holds.
-    StayUntilCovered = "stay-until-covered",
+    StayUntilReplicated = "stay-until-covered",
     /// Nothing is acknowledged before the required number of nodes holds it.
-    AllCopies = "all-copies",
+    AckAfterReplication = "all-copies",
     /// A repeated operation is answered only when enough nodes hold it.
-    DedupOfHeld = "dedup-of-held",
+    DedupAfterReplication = "dedup-of-held",
     /// An acknowledgement needs as many copies as are configured, even if the view is smaller. `Serving` has
     /// the exceptions.
-    FixedCopies = "fixed-copies",
+    FixedReplicationFactor = "fixed-copies",
     /// A node claims only while it may serve.
     ClaimWhenServing = "claim-when-serving",
     /// A node claims slots of living owners only once its view rests.
-    ClaimWhenQuiet = "claim-when-quiet",
+    ClaimWhenStable = "claim-when-quiet",
     /// Only nodes that matter to a former owner tell it that its epoch is over.
-    FewFence = "few-fence",
+    TargetedFencing = "few-fence",
     /// The winner of a claim tells only nodes that the slots concern.
-    FewOwned = "few-owned",
+    TargetedOwnerAnnouncement = "few-owned",
     /// An answer to a claim names the live nodes unless the claimant sees the same ones.
-    NameOtherNodes = "name-other-nodes",
+    ListLiveNodes = "name-other-nodes",
     /// A stream's epoch changes with the first publication after a change of owner.
     NewEpoch = "new-epoch",
     /// An epoch names the incarnation that claimed it.
@@ -56,106 +56,106 @@ rules! {
     /// A stream that is created again gets an epoch that no stream had before.
     IndexInEpoch = "index-in-epoch",
     /// A node doesn't drop a copy because the ring has changed.
-    KeepStrays = "keep-strays",
+    KeepOrphans = "keep-strays",
     /// The owner acknowledges an operation, not the gateway.
     OwnerAcknowledges = "owner-acknowledges",
     /// A claimant doesn't count a node as missing while copies arrive from it.
-    TransferIsAnswer = "transfer-is-answer",
+    TransferCountsAsResponse = "transfer-is-answer",
     /// An owner shows something as current only if another node has confirmed its ownership a moment ago.
     ReadLease = "read-lease",
     /// An owner answers a question only after it has committed what a follower may have shown already.
-    ReadBehindShown = "read-behind-shown",
+    ReadAfterDelivered = "read-behind-shown",
     /// While a holder may be missing, the owner calls no position lost.
-    NoVerdictWhileIncomplete = "no-verdict-while-incomplete",
+    NoGapWhileIncomplete = "no-verdict-while-incomplete",
     /// A client that has seen a publication which the owner lacks doesn't resume.
-    LossIsTold = "loss-is-told",
+    ReportLoss = "loss-is-told",
     /// A new owner commits what it took over with a slot before it answers reads.
-    SettleFirst = "settle-first",
+    CommitInheritedFirst = "settle-first",
     /// If a user's field was changed twice, the change with the later stamp counts.
-    LaterStamp = "later-stamp",
+    LaterStampWins = "later-stamp",
     /// A user without connections is called offline only after a while.
-    WaitForReturn = "wait-for-return",
+    OfflineGracePeriod = "wait-for-return",
     /// A publication that a stream has dropped by its bounds isn't appended again.
-    Outlived = "outlived",
+    EvictedStaysEvicted = "outlived",
     /// Publications with one idempotency key are one message, even if several owners took them.
-    OneMessageAKey = "one-message-a-key",
+    OneMessagePerKey = "one-message-a-key",
     /// An operation keeps its number when it is sent again.
     RetryKeepsNumber = "retry-keeps-number",
     /// A client learns a new epoch before or with the first publication of it.
-    EpochIsTold = "epoch-is-told",
+    ReportEpoch = "epoch-is-told",
     /// A gateway delivers only publications that continue the position that it has reached.
     ContinuesPosition = "continues-position",
     /// A gateway tells the owner when a subscription ends.
-    EndIsTold = "end-is-told",
+    ReportUnsubscribe = "end-is-told",
     /// A stream remembers which publications the positions of a line that parted stood for.
-    RememberSides = "remember-sides",
+    RememberForks = "remember-sides",
     /// If a line that parted has dropped publications, clients that follow the other line are told of the
     /// gap.
-    GapIsTold = "gap-is-told",
+    ReportGap = "gap-is-told",
     /// A node whose own ticks come late doesn't take others for dead.
-    SelfDoubt = "self-doubt",
+    DetectOwnStall = "self-doubt",
     /// When two lines of a stream meet, nothing is lost: what only one has is appended to the other.
-    BothLinesStay = "both-lines-stay",
+    MergeBothBranches = "both-lines-stay",
     /// The place of a position depends on its epoch, not on its offset alone.
     EpochInPosition = "epoch-in-position",
     /// If two nodes know the clients of a dead one, one of them has workers told that these are gone.
-    OneNodeMourns = "one-node-mourns",
+    OneNodeReportsLostClients = "one-node-mourns",
     /// A line takes a word only once, however often it comes.
-    LineTakesOnce = "line-takes-once",
+    ChannelDeliversOnce = "line-takes-once",
     /// A line takes no word before all earlier ones have come.
-    LineHasNoGaps = "line-has-no-gaps",
+    ChannelDeliversInOrder = "line-has-no-gaps",
     /// The bus sends again what another node hasn't confirmed.
-    BusRepeats = "bus-repeats",
+    BusRetransmits = "bus-repeats",
     /// A subscription is answered only when the living nodes know of it.
-    BusWaitsForAnswers = "bus-waits-for-answers",
+    BusWaitsForAcks = "bus-waits-for-answers",
     /// A node that hasn't told yet who listens there gets all messages.
-    BusSendsToUntold = "bus-sends-to-untold",
+    BusSendsToUnannounced = "bus-sends-to-untold",
     /// A node that has just started keeps its messages for nodes that it doesn't know yet.
-    BusKeepsEarly = "bus-keeps-early",
+    BusBuffersAtStartup = "bus-keeps-early",
     /// Messages wait for a node that is missing for a moment.
     BusWaitsForMissing = "bus-waits-for-missing",
     /// If messages for a node were given up, its subscribers are cut off.
-    BusTellsOfGaps = "bus-tells-of-gaps",
+    BusReportsGaps = "bus-tells-of-gaps",
     /// A node that has forgotten the subscriptions of another one asks for them again.
-    BusAsksAgain = "bus-asks-again",
+    BusResyncsSubscriptions = "bus-asks-again",
     /// Subscribers on a node that is missing or doesn't answer aren't counted.
-    BusCountsTheLiving = "bus-counts-the-living",
+    BusCountsLiveNodes = "bus-counts-the-living",
     /// Neither publishers nor subscribers wait long for a node that is stuck.
-    BusLeavesTheStuck = "bus-leaves-the-stuck",
+    BusSkipsStalledNodes = "bus-leaves-the-stuck",
     /// A removal from a history covers all that is in the log before it.
     RemovalCoversLog = "removal-covers-log",
     /// A copy doesn't bring back what was removed from a history.
-    RemovedStaysAway = "removed-stays-away",
+    RemovedStaysRemoved = "removed-stays-away",
     /// An event is kept until the operator's backend has confirmed it.
-    EventsWait = "events-wait",
+    RetainEventsUntilAcked = "events-wait",
     /// All nodes that hold a publication keep the event about it, too.
     FollowersKeepEvents = "followers-keep-events",
     /// A new owner looks which connections of users have ended meanwhile.
-    NextOwnerLooks = "next-owner-looks",
+    NewOwnerChecksConnections = "next-owner-looks",
     /// After all nodes were down, the next epoch of a slot is above all that there were.
     EpochFloor = "epoch-floor",
     /// After all nodes were down, a node waits for the others before it uses what its disk has.
     WaitForOthers = "wait-for-others",
     /// Data on a disk ages by the time that its cluster has lived without it.
-    DiskAges = "disk-ages",
+    DiskDataAges = "disk-ages",
     /// With `data_sync = "0s"`, a node holds only what its disk has.
-    StoredFirst = "stored-first",
+    PersistFirst = "stored-first",
     /// The interest that a gateway tells with its promise replaces its requests from before the claim.
     LatestInterest = "latest-interest",
     /// Bytes that are cut off a file after a failed write don't come back with a power loss.
-    CutsLast = "cuts-last",
+    DurableTruncation = "cuts-last",
     /// If a value was changed twice, the change with the later stamp counts.
-    LaterValue = "later-value",
+    LaterValueWins = "later-value",
     /// An operation on values that comes again gets its first reply, and doesn't run again.
-    FirstReply = "first-reply",
+    RetryGetsFirstReply = "first-reply",
     /// An owner shows a value only once it is committed.
-    ValuesShownCommitted = "values-shown-committed",
+    ValuesReadCommitted = "values-shown-committed",
     /// An owner serves no values while all holders of some may be missing.
-    NoValuesWhileLacking = "no-values-while-lacking",
+    NoValuesWhileIncomplete = "no-values-while-lacking",
     /// A table of values replaces an earlier one, with the uncommitted changes that only that one has.
     LaterHistoryWins = "later-history-wins",
     /// A key that a table lacks, though its history has the key's change, doesn't come back.
-    HistoryShowsDeletions = "history-shows-deletions",
+    HistoryImpliesDeletions = "history-shows-deletions",
     /// An owner shows the values that it took over only once its replicas have them under its epoch.
     TakeOverFirst = "take-over-first",
     /// An owner counts on a replica set only once a majority has registered it.
@@ -169,11 +169,11 @@ rules! {
     /// A node that has lost its memory doesn't belong to the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",
     /// A transaction runs only if its guards hold.
-    GuardsHold = "guards-hold",
+    CheckGuards = "guards-hold",
     /// A job stays in its queue until its taker confirms it.
-    JobsAreLent = "jobs-are-lent",
+    JobsAreLeased = "jobs-are-lent",
     /// A node that joins counts at once among those of which a degraded node must see half.
-    NewcomersCount = "newcomers-count",
+    JoiningNodesCount = "newcomers-count",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a node that has restarted doesn't count for a majority.
@@ -187,9 +187,9 @@ rules! {
     /// The fingerprint of a slot says which idempotency keys it has had.
     KeysAreCompared = "keys-are-compared",
     /// A field that a holder lacks, though its ranges have the field's change, doesn't come back.
-    RangesShowDeletions = "ranges-show-deletions",
+    RangesImplyDeletions = "ranges-show-deletions",
     /// When two histories are merged, a transaction that conflicts is undone as a whole.
-    WholeTransactions = "whole-transactions",
+    AtomicRollback = "whole-transactions",
     /// A slot that has gone on without its holders keeps its tombstones for their return.
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::{slice, vec};
 
 /// With this many entries the map becomes a tree, and with half of them a vector again.
-const MANY: usize = 9;
+const TREE_THRESHOLD: usize = 9;
 
 /// See the module. Always ordered by the keys.
 #[derive(Clone)]
@@ -18,8 +18,8 @@ pub struct SmallMap<K, V>(Entries<K, V>);
 #[derive(Clone)]
 enum Entries<K, V> {
     /// Sorted.
-    Few(Vec<(K, V)>),
-    Many(BTreeMap<K, V>),
+    Vector(Vec<(K, V)>),
+    Tree(BTreeMap<K, V>),
 }
 
 impl<K, V> Default for SmallMap<K, V> {
@@ -31,14 +31,14 @@ impl<K, V> Default for SmallMap<K, V> {
 impl<K, V> SmallMap<K, V> {
     /// An empty one.
     pub const fn new() -> Self {
-        Self(Entries::Few(Vec::new()))
+        Self(Entries::Vector(Vec::new()))
     }
 
     /// How many entries there are.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Entries::Few(few) => few.len(),
-            Entries::Many(many) => many.len(),
+            Entries::Vector(vector) => vector.len(),
+            Entries::Tree(tree) => tree.len(),
         }
     }
 
@@ -50,16 +50,16 @@ impl<K, V> SmallMap<K, V> {
     /// All entries, in the order of the keys.
     pub fn iter(&self) -> Iter<'_, K, V> {
         match &self.0 {
-            Entries::Few(few) => Iter::Few(few.iter()),
-            Entries::Many(many) => Iter::Many(many.iter()),
+            Entries::Vector(vector) => Iter::Vector(vector.iter()),
+            Entries::Tree(tree) => Iter::Tree(tree.iter()),
         }
     }
 
     /// All entries, in the order of the keys, to change the values.
     pub fn iter_mut(&mut self) -> IterMut<'_, K, V> {
         match &mut self.0 {
-            Entries::Few(few) => IterMut::Few(few.iter_mut()),
-            Entries::Many(many) => IterMut::Many(many.iter_mut()),
+            Entries::Vector(vector) => IterMut::Vector(vector.iter_mut()),
+            Entries::Tree(tree) => IterMut::Tree(tree.iter_mut()),
         }
     }
 
@@ -86,8 +86,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match &self.0 {
-            Entries::Few(few) => find(few, key).ok().map(|at| &few[at].1),
-            Entries::Many(many) => many.get(key),
+            Entries::Vector(vector) => find(vector, key).ok().map(|index| &vector[index].1),
+            Entries::Tree(tree) => tree.get(key),
         }
     }
 
@@ -97,20 +97,22 @@ impl<K: Ord, V> SmallMap<K, V> {
         K: Borrow<Q>,
     {
         match &mut self.0 {
-            Entries::Few(few) => find(few, key).ok().map(|at| &mut few[at].1),
-            Entries::Many(many) => many.get_mut(key),
+            Entries::Vector(vector) => find(vector, key).ok().map(|index| &mut vector[index].1),
+            Entries::Tree(tree) => tree.get_mut(key),
         }
     }
 
     /// The entries behind a key, in order.
-    pub fn behind(&self, key: &K) -> impl Iterator<Item = (&K, &V)> {
-        let (few, many) = match &self.0 {
-            Entries::Few(few) => (&few[few.partition_point(|(other, _)| other <= key)..], None),
-            Entries::Many(many) => {
-                (&[][..], Some(many.range((Bound::Excluded(key), Bound::Unbounded))))
+    pub fn iter_after(&self, key: &K) -> impl Iterator<Item = (&K, &V)> {
+        let (vector, tree) = match &self.0 {
+            Entries::Vector(vector) => {
+                (&vector[vector.partition_point(|(other, _)| other <= key)..], None)
+            }
+            Entries::Tree(tree) => {
+                (&[][..], Some(tree.range((Bound::Excluded(key), Bound::Unbounded))))
             }
         };
-        few.iter().map(|(key, value)| (key, value)).chain(many.into_iter().flatten())
+        vector.iter().map(|(key, value)| (key, value)).chain(tree.into_iter().flatten())
     }
 
     /// Whether there is a value.
@@ -123,37 +125,37 @@ impl<K: Ord, V> SmallMap<K, V> {
 
     /// Sets the value of a key, and returns the one before.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let few = match &mut self.0 {
-            Entries::Few(few) => few,
-            Entries::Many(many) => return many.insert(key, value),
+        let vector = match &mut self.0 {
+            Entries::Vector(vector) => vector,
+            Entries::Tree(tree) => return tree.insert(key, value),
         };
-        match find(few, &key) {
-            Ok(at) => return Some(std::mem::replace(&mut few[at].1, value)),
-            Err(at) => add(few, at, (key, value)),
+        match find(vector, &key) {
+            Ok(index) => return Some(std::mem::replace(&mut vector[index].1, value)),
+            Err(index) => insert_at(vector, index, (key, value)),
         }
-        if few.len() >= MANY {
-            self.spread();
+        if vector.len() >= TREE_THRESHOLD {
+            self.convert_to_tree();
         }
         None
     }
 
     /// The value of a key, made if there is none.
-    pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
-        if let Entries::Few(few) = &self.0
-            && few.len() + 1 >= MANY
-            && find(few, &key).is_err()
+    pub fn get_or_insert_with(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
+        if let Entries::Vector(vector) = &self.0
+            && vector.len() + 1 >= TREE_THRESHOLD
+            && find(vector, &key).is_err()
         {
-            self.spread();
+            self.convert_to_tree();
         }
         match &mut self.0 {
-            Entries::Few(few) => {
-                let at = find(few, &key).unwrap_or_else(|at| {
-                    add(few, at, (key, make()));
-                    at
+            Entries::Vector(vector) => {
+                let index = find(vector, &key).unwrap_or_else(|index| {
+                    insert_at(vector, index, (key, create()));
+                    index
                 });
-                &mut few[at].1
+                &mut vector[index].1
             }
-            Entries::Many(many) => many.entry(key).or_insert_with(make),
+            Entries::Tree(tree) => tree.entry(key).or_insert_with(create),
         }
     }
 
@@ -170,52 +172,52 @@ impl<K: Ord, V> SmallMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let gone = match &mut self.0 {
-            Entries::Few(few) => find(few, key).ok().map(|at| few.remove(at).1),
-            Entries::Many(many) => many.remove(key),
+        let removed = match &mut self.0 {
+            Entries::Vector(vector) => find(vector, key).ok().map(|index| vector.remove(index).1),
+            Entries::Tree(tree) => tree.remove(key),
         };
-        self.gather();
-        gone
+        self.shrink();
+        removed
     }
 
     /// Keeps only the entries for which `keep` is true.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         match &mut self.0 {
-            Entries::Few(few) => few.retain_mut(|(key, value)| keep(key, value)),
-            Entries::Many(many) => many.retain(keep),
+            Entries::Vector(vector) => vector.retain_mut(|(key, value)| keep(key, value)),
+            Entries::Tree(tree) => tree.retain(keep),
         }
-        self.gather();
+        self.shrink();
     }
 
     /// Becomes a tree.
-    fn spread(&mut self) {
-        if let Entries::Few(few) = &mut self.0 {
-            self.0 = Entries::Many(std::mem::take(few).into_iter().collect());
+    fn convert_to_tree(&mut self) {
+        if let Entries::Vector(vector) = &mut self.0 {
+            self.0 = Entries::Tree(std::mem::take(vector).into_iter().collect());
         }
     }
 
     /// Becomes a vector if there are few; an empty one keeps no room.
-    fn gather(&mut self) {
+    fn shrink(&mut self) {
         match &mut self.0 {
-            Entries::Few(few) if few.is_empty() => *few = Vec::new(),
-            Entries::Many(many) if many.len() <= MANY / 2 => {
-                self.0 = Entries::Few(std::mem::take(many).into_iter().collect());
+            Entries::Vector(vector) if vector.is_empty() => *vector = Vec::new(),
+            Entries::Tree(tree) if tree.len() <= TREE_THRESHOLD / 2 => {
+                self.0 = Entries::Vector(std::mem::take(tree).into_iter().collect());
             }
             _ => {}
         }
     }
 }
 
-fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(few: &[(K, V)], key: &Q) -> Result<usize, usize> {
-    few.binary_search_by(|(other, _)| other.borrow().cmp(key))
+fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(vector: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    vector.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
 /// Begins with room for one entry: vectors begin with room for four, and most maps have one or two entries.
-fn add<T>(few: &mut Vec<T>, at: usize, entry: T) {
-    if few.len() == few.capacity() {
-        few.reserve_exact(few.len().max(1));
+fn insert_at<T>(vector: &mut Vec<T>, index: usize, entry: T) {
+    if vector.len() == vector.capacity() {
+        vector.reserve_exact(vector.len().max(1));
     }
-    few.insert(at, entry);
+    vector.insert(index, entry);
 }
 
 impl<K: PartialEq, V: PartialEq> PartialEq for SmallMap<K, V> {
@@ -243,9 +245,9 @@ impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
 /// Borrowed entries in order.
 pub enum Iter<'a, K, V> {
     /// Of a vector.
-    Few(slice::Iter<'a, (K, V)>),
+    Vector(slice::Iter<'a, (K, V)>),
     /// Of a tree.
-    Many(btree_map::Iter<'a, K, V>),
+    Tree(btree_map::Iter<'a, K, V>),
 }
 
 impl<'a, K, V> Iterator for Iter<'a, K, V> {
@@ -253,15 +255,15 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.next().map(|(key, value)| (key, value)),
-            Self::Many(many) => many.next(),
+            Self::Vector(vector) => vector.next().map(|(key, value)| (key, value)),
+            Self::Tree(tree) => tree.next(),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match self {
-            Self::Few(few) => few.size_hint(),
-            Self::Many(many) => many.size_hint(),
+            Self::Vector(vector) => vector.size_hint(),
+            Self::Tree(tree) => tree.size_hint(),
         }
     }
 }
@@ -269,9 +271,9 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 /// Entries in order, to change the values.
 pub enum IterMut<'a, K, V> {
     /// Of a vector.
-    Few(slice::IterMut<'a, (K, V)>),
+    Vector(slice::IterMut<'a, (K, V)>),
     /// Of a tree.
-    Many(btree_map::IterMut<'a, K, V>),
+    Tree(btree_map::IterMut<'a, K, V>),
 }
 
 impl<'a, K, V> Iterator for IterMut<'a, K, V> {
@@ -279,15 +281,15 @@ impl<'a, K, V> Iterator for IterMut<'a, K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.next().map(|(key, value)| (&*key, value)),
-            Self::Many(many) => many.next(),
+            Self::Vector(vector) => vector.next().map(|(key, value)| (&*key, value)),
+            Self::Tree(tree) => tree.next(),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match self {
-            Self::Few(few) => few.size_hint(),
-            Self::Many(many) => many.size_hint(),
+            Self::Vector(vector) => vector.size_hint(),
+            Self::Tree(tree) => tree.size_hint(),
         }
     }
 }
@@ -295,9 +297,9 @@ impl<'a, K, V> Iterator for IterMut<'a, K, V> {
 /// Owned entries in order.
 pub enum IntoIter<K, V> {
     /// Of a vector.
-    Few(vec::IntoIter<(K, V)>),
+    Vector(vec::IntoIter<(K, V)>),
     /// Of a tree.
-    Many(btree_map::IntoIter<K, V>),
+    Tree(btree_map::IntoIter<K, V>),
 }
 
 impl<K, V> Iterator for IntoIter<K, V> {
@@ -305,15 +307,15 @@ impl<K, V> Iterator for IntoIter<K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.next(),
-            Self::Many(many) => many.next(),
+            Self::Vector(vector) => vector.next(),
+            Self::Tree(tree) => tree.next(),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match self {
-            Self::Few(few) => few.size_hint(),
-            Self::Many(many) => many.size_hint(),
+            Self::Vector(vector) => vector.size_hint(),
+            Self::Tree(tree) => tree.size_hint(),
         }
     }
 }
@@ -324,8 +326,8 @@ impl<K, V> IntoIterator for SmallMap<K, V> {
 
     fn into_iter(self) -> IntoIter<K, V> {
         match self.0 {
-            Entries::Few(few) => IntoIter::Few(few.into_iter()),
-            Entries::Many(many) => IntoIter::Many(many.into_iter()),
+            Entries::Vector(vector) => IntoIter::Vector(vector.into_iter()),
+            Entries::Tree(tree) => IntoIter::Tree(tree.into_iter()),
         }
     }
 }
@@ -357,7 +359,7 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     enum Step {
         Insert(u8),
-        Make(u8),
+        GetOrInsert(u8),
         Remove(u8),
         /// Removes the keys that leave this remainder when divided by three.
         Retain(u8),
@@ -367,7 +369,7 @@ mod tests {
         let key = 0..24_u8;
         let step = prop_oneof![
             4 => key.clone().prop_map(Step::Insert),
-            2 => key.clone().prop_map(Step::Make),
+            2 => key.clone().prop_map(Step::GetOrInsert),
             4 => key.prop_map(Step::Remove),
             1 => (0..3_u8).prop_map(Step::Retain),
         ];
@@ -376,19 +378,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_what_a_tree_is(steps in steps()) {
+        fn it_behaves_like_a_btree_map(steps in steps()) {
             let (mut small, mut tree) = (SmallMap::default(), BTreeMap::new());
             for (nth, step) in steps.into_iter().enumerate() {
                 match step {
                     Step::Insert(key) => prop_assert_eq!(small.insert(key, nth), tree.insert(key, nth)),
-                    Step::Make(key) => {
-                        let made = *small.get_or_insert_with(key, || nth);
-                        prop_assert_eq!(made, *tree.entry(key).or_insert(nth));
+                    Step::GetOrInsert(key) => {
+                        let inserted = *small.get_or_insert_with(key, || nth);
+                        prop_assert_eq!(inserted, *tree.entry(key).or_insert(nth));
                     }
                     Step::Remove(key) => prop_assert_eq!(small.remove(&key), tree.remove(&key)),
-                    Step::Retain(rest) => {
-                        small.retain(|key, _| key % 3 != rest);
-                        tree.retain(|key, _| key % 3 != rest);
+                    Step::Retain(remainder) => {
+                        small.retain(|key, _| key % 3 != remainder);
+                        tree.retain(|key, _| key % 3 != remainder);
                     }
                 }
                 small.values_mut().for_each(|value| *value += 1);
@@ -400,27 +402,27 @@ mod tests {
                     prop_assert_eq!(small.get(&key), tree.get(&key));
                 }
             }
-            let again: SmallMap<_, _> = tree.iter().rev().map(|(key, value)| (*key, *value)).collect();
-            prop_assert!(small == again && small.into_iter().eq(tree));
+            let rebuilt: SmallMap<_, _> = tree.iter().rev().map(|(key, value)| (*key, *value)).collect();
+            prop_assert!(small == rebuilt && small.into_iter().eq(tree));
         }
     }
 
     #[test]
-    fn one_entry_takes_room_for_one_and_none_takes_none() {
+    fn capacity_is_one_for_one_entry_and_zero_when_empty() {
         let mut map = SmallMap::default();
         map.insert("a", 1);
-        assert!(matches!(&map.0, Entries::Few(few) if few.capacity() == 1));
+        assert!(matches!(&map.0, Entries::Vector(vector) if vector.capacity() == 1));
         map.remove("a");
-        assert!(matches!(&map.0, Entries::Few(few) if few.capacity() == 0));
+        assert!(matches!(&map.0, Entries::Vector(vector) if vector.capacity() == 0));
     }
 
     #[test]
     fn many_entries_are_a_tree_until_half_are_left() {
-        let mut map: SmallMap<usize, ()> = (0..MANY).map(|key| (key, ())).collect();
-        assert!(matches!(map.0, Entries::Many(_)));
-        map.retain(|key, ()| *key <= MANY / 2);
-        assert!(matches!(map.0, Entries::Many(_)), "no to and fro at the border");
+        let mut map: SmallMap<usize, ()> = (0..TREE_THRESHOLD).map(|key| (key, ())).collect();
+        assert!(matches!(map.0, Entries::Tree(_)));
+        map.retain(|key, ()| *key <= TREE_THRESHOLD / 2);
+        assert!(matches!(map.0, Entries::Tree(_)), "no to and fro at the border");
         map.remove(&0);
-        assert!(matches!(map.0, Entries::Few(_)));
+        assert!(matches!(map.0, Entries::Vector(_)));
     }
 }

@@ -5,43 +5,45 @@ use std::time::Duration;
 
 use humantime_serde::re::humantime::format_duration;
 
-use super::{DataDirError, Folder, FolderContents, file};
+use super::{DataDir, DataDirContents, DataDirError, segment_path};
 
 /// Describes a folder, and changes nothing in it.
-pub fn describe(folder: &Path) -> Result<String, DataDirError> {
-    let FolderContents { mut kept, heads, damaged, bytes } =
-        FolderContents::of(&Folder::look(folder), folder)?;
-    kept.expire();
-    let damages = damaged.iter().map(|(number, damage)| {
-        format!("{:<13}{}: {damage}\n", "damaged", file(folder, *number).display())
+pub fn describe(dir: &Path) -> Result<String, DataDirError> {
+    let DataDirContents { mut on_disk, headers, corrupt, bytes } =
+        DataDirContents::load(&DataDir::read_only(dir), dir)?;
+    on_disk.expire();
+    let corrupt_lines = corrupt.iter().map(|(number, error)| {
+        format!("{:<13}{}: {error}\n", "damaged", segment_path(dir, *number).display())
     });
-    let damages: String = damages.collect();
-    let Some(head) = heads.last() else {
-        return Ok(format!("{} holds nothing that can be read\n{damages}", folder.display()));
+    let corrupt_lines: String = corrupt_lines.collect();
+    let Some(header) = headers.last() else {
+        return Ok(format!("{} holds nothing that can be read\n{corrupt_lines}", dir.display()));
     };
-    let held = || kept.holdings().filter(|(_, holding)| !holding.is_empty());
-    let streams: usize = held().map(|(_, holding)| holding.streams_len()).sum();
-    let entries = held().flat_map(|(_, holding)| holding.streams()).map(|(_, stream)| stream.len());
-    let users: usize = held().map(|(_, holding)| holding.users().count()).sum();
-    let lived = format_duration(Duration::from_millis(kept.lived_ms));
-    let members: Vec<&str> = kept.members.all().into_iter().map(|name| name.as_str()).collect();
+    let non_empty_slots = || on_disk.slot_data().filter(|(_, slot_data)| !slot_data.is_empty());
+    let streams: usize = non_empty_slots().map(|(_, slot_data)| slot_data.stream_count()).sum();
+    let entries = non_empty_slots()
+        .flat_map(|(_, slot_data)| slot_data.streams())
+        .map(|(_, stream)| stream.len());
+    let users: usize = non_empty_slots().map(|(_, slot_data)| slot_data.users().count()).sum();
+    let cluster_time = format_duration(Duration::from_millis(on_disk.cluster_time_ms));
+    let members: Vec<&str> = on_disk.members.all().into_iter().map(|name| name.as_str()).collect();
     let mut text = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         writeln!(text, "{name:<13}{value}").expect("writing to a string never fails");
     };
-    line("format", &head.format);
-    line("cluster", &head.cluster);
-    line("node", &head.node);
+    line("format", &header.format);
+    line("cluster", &header.cluster);
+    line("node", &header.node);
     line("members", &members.join(", "));
-    line("lived", &lived);
-    line("slots", &format!("{} of {}", held().count(), head.slots));
+    line("lived", &cluster_time);
+    line("slots", &format!("{} of {}", non_empty_slots().count(), header.slots));
     line("streams", &streams);
     line("publications", &entries.sum::<usize>());
     line("users", &users);
     line("bytes", &bytes);
     line(
         "complete",
-        &if kept.stopped_cleanly { "yes" } else { "no: the node was killed, or still runs" },
+        &if on_disk.stopped_cleanly { "yes" } else { "no: the node was killed, or still runs" },
     );
-    Ok(text + &damages)
+    Ok(text + &corrupt_lines)
 }

@@ -3,18 +3,18 @@
 use std::io::{self, ErrorKind};
 
 use super::LogFiles;
-use super::shelf::{SegmentFile, Shelf};
-use crate::disk::{FORMAT, Head, Members, Record, append};
+use super::compaction::{SegmentFile, SegmentIndex};
+use crate::disk::{FORMAT, Members, Record, SegmentHeader, append};
 use crate::mutant::{Rule, without};
-use crate::ownership::replay::OnDisk;
+use crate::ownership::replay::RecoveredState;
 use crate::protocol::ids::Slot;
 
 /// Bytes that are handed to the system at once.
-const WRITE_BYTES: usize = 1 << 20;
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 /// A write that failed. What it was to write isn't on the disk, or not all of it.
 #[derive(Debug)]
-pub struct Failed {
+pub struct WriteError {
     /// The slots that must be written anew.
     pub slots: Vec<Slot>,
     /// The system's reason.
@@ -25,110 +25,116 @@ pub struct Failed {
 #[derive(Debug)]
 pub struct DiskLog<F> {
     files: F,
-    head: Head,
+    header: SegmentHeader,
     /// As the last file names them.
     members: Option<Members>,
-    shelf: Shelf,
+    index: SegmentIndex,
     /// Whether the last file can be continued.
-    open: bool,
+    appendable: bool,
     /// The last file of an earlier start, which may have been killed before it synced that.
     unsynced: Option<u64>,
-    next: u64,
-    written: u64,
+    next_number: u64,
+    written_bytes: u64,
 }
 
 impl<F: LogFiles> DiskLog<F> {
     /// Goes on behind the files that are there, of which `kept` was read. What they have must be written anew: see
-    /// [`DiskLog::known`].
-    pub fn new(files: F, head: Head, kept: &OnDisk) -> io::Result<Self> {
-        let before = files.list()?;
-        let next = before.last().map_or(1, |last| last + 1);
-        let shelf = Shelf::new(&before, next, kept);
-        let (members, open, written) = (None, false, 0);
-        let head = Head { run: next, ..head };
-        let unsynced = before.last().copied();
-        Ok(Self { files, head, members, shelf, open, unsynced, next, written })
+    /// [`DiskLog::slots`].
+    pub fn new(files: F, header: SegmentHeader, on_disk: &RecoveredState) -> io::Result<Self> {
+        let existing = files.list()?;
+        let next_number = existing.last().map_or(1, |last| last + 1);
+        let index = SegmentIndex::new(&existing, next_number, on_disk);
+        let (members, appendable, written_bytes) = (None, false, 0);
+        let header = SegmentHeader { run: next_number, ..header };
+        let unsynced = existing.last().copied();
+        Ok(Self { files, header, members, index, appendable, unsynced, next_number, written_bytes })
     }
 
     /// The same with shorter files.
     #[cfg(test)]
-    pub(super) fn with_segments_of(mut self, bytes: u64) -> Self {
-        self.shelf.segment_bytes = bytes;
+    pub(super) fn with_segment_bytes(mut self, bytes: u64) -> Self {
+        self.index.segment_bytes = bytes;
         self
     }
 
     /// The slots of which the files have something.
-    pub fn known(&self) -> Vec<Slot> {
-        self.shelf.slots().collect()
+    pub fn slots(&self) -> Vec<Slot> {
+        self.index.slots().collect()
     }
 
     /// All bytes that were written since the start.
-    pub fn written(&self) -> u64 {
-        self.written
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
     }
 
     /// The length of all files in bytes.
     pub fn bytes(&self) -> u64 {
-        self.shelf.bytes()
+        self.index.bytes()
     }
 
     /// Notes that the node holds about so many bytes.
-    pub fn live(&mut self, bytes: u64) {
-        self.shelf.live(bytes);
+    pub fn set_live_bytes(&mut self, bytes: u64) {
+        self.index.set_live_bytes(bytes);
     }
 
-    /// Writes and syncs records. The cluster has lived for `lived_ms`, and has these members.
+    /// Writes and syncs records. The cluster has lived for `cluster_time_ms`, and has these members.
     pub fn write(
         &mut self,
         records: Vec<Record>,
-        lived_ms: u64,
+        cluster_time_ms: u64,
         members: &Members,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), WriteError> {
         if self.unsynced.take().is_some_and(|last| self.files.sync_file(last).is_err()) {
-            self.shelf.doubt();
+            self.index.retain_all();
         }
-        let unneeded = self.shelf.take_unneeded();
+        let unneeded = self.index.take_unneeded();
         if !unneeded.is_empty() {
             // The members and the age of the cluster must outlive these files. A full disk has room for that only once they
             // are gone.
-            match self.attempt(vec![], lived_ms, members) {
-                Err(Failed { cause, .. }) if !is_full(&cause) => self.shelf.unneeded = unneeded,
+            match self.write_or_roll_back(vec![], cluster_time_ms, members) {
+                Err(WriteError { cause, .. }) if !is_disk_full(&cause) => {
+                    self.index.unneeded = unneeded
+                }
                 _ => unneeded.into_iter().for_each(|file| self.delete(file)),
             }
         }
-        self.attempt(records, lived_ms, members)
+        self.write_or_roll_back(records, cluster_time_ms, members)
     }
 
-    fn attempt(
+    fn write_or_roll_back(
         &mut self,
         records: Vec<Record>,
-        lived_ms: u64,
+        cluster_time_ms: u64,
         members: &Members,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), WriteError> {
         let slots = records.iter().filter_map(slot_of).map(|(slot, _)| slot);
         let mut slots: Vec<Slot> = slots.collect();
-        self.try_write(records, lived_ms, members).map_err(|cause| {
-            if self.give_up_file().is_err() {
+        self.try_write(records, cluster_time_ms, members).map_err(|cause| {
+            if self.abandon_file().is_err() {
                 // Nothing can continue what may be damaged.
-                self.head.run = self.next;
-                slots.extend(self.known());
+                self.header.run = self.next_number;
+                slots.extend(self.slots());
             }
-            Failed { slots, cause }
+            WriteError { slots, cause }
         })
     }
 
     /// Leaves the last file as it was when it was last synced. A failed sync is never tried again on the same file,
     /// because the system may have forgotten what it couldn't write.
-    fn give_up_file(&mut self) -> io::Result<()> {
-        if std::mem::take(&mut self.open)
-            && let Some((&last, &SegmentFile { bytes, .. })) = self.shelf.segments.last_key_value()
+    fn abandon_file(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.appendable)
+            && let Some((&last, &SegmentFile { bytes, .. })) = self.index.segments.last_key_value()
         {
             if bytes > 0 {
-                self.files.cut(last, bytes)?;
+                self.files.truncate(last, bytes)?;
                 // The next file continues this one. Should the rest come back, nothing behind it would count.
-                return if without(Rule::CutsLast) { Ok(()) } else { self.files.sync_file(last) };
+                return if without(Rule::DurableTruncation) {
+                    Ok(())
+                } else {
+                    self.files.sync_file(last)
+                };
             }
-            self.shelf.segments.remove(&last);
+            self.index.segments.remove(&last);
             self.files.delete(last)?;
         }
         Ok(())
@@ -137,35 +143,45 @@ impl<F: LogFiles> DiskLog<F> {
     fn try_write(
         &mut self,
         records: Vec<Record>,
-        lived_ms: u64,
+        cluster_time_ms: u64,
         members: &Members,
     ) -> io::Result<()> {
-        self.shelf.room = self.files.room();
-        if let Some(lacking) = self.shelf.lacks() {
-            let cause = format!("the volume is full: it lacks {} MB", lacking.div_ceil(1_000_000));
+        self.index.free_bytes = self.files.free_bytes();
+        if let Some(shortfall) = self.index.space_shortfall() {
+            let cause =
+                format!("the volume is full: it lacks {} MB", shortfall.div_ceil(1_000_000));
             return Err(io::Error::new(ErrorKind::StorageFull, cause));
         }
         let mut bytes = Vec::new();
         let add =
             |bytes: &mut Vec<u8>, record: &Record| append(bytes, record).map_err(io::Error::other);
-        let last = self.shelf.segments.last_key_value().filter(|_| self.open);
-        if last.is_none_or(|(_, segment)| segment.bytes >= self.shelf.segment_bytes) {
-            self.open = false;
-            self.files.create(self.next)?;
-            self.shelf.segments.insert(self.next, SegmentFile { bytes: 0, begun_ms: lived_ms });
-            (self.open, self.next) = (true, self.next + 1);
-            add(&mut bytes, &Record::Head(Head { format: FORMAT, lived_ms, ..self.head.clone() }))?;
+        let last = self.index.segments.last_key_value().filter(|_| self.appendable);
+        if last.is_none_or(|(_, segment)| segment.bytes >= self.index.segment_bytes) {
+            self.appendable = false;
+            self.files.create(self.next_number)?;
+            self.index
+                .segments
+                .insert(self.next_number, SegmentFile { bytes: 0, created_at_ms: cluster_time_ms });
+            (self.appendable, self.next_number) = (true, self.next_number + 1);
+            add(
+                &mut bytes,
+                &Record::Header(SegmentHeader {
+                    format: FORMAT,
+                    cluster_time_ms,
+                    ..self.header.clone()
+                }),
+            )?;
             self.members = None;
         }
         if self.members.as_ref() != Some(members) {
             members.records().iter().try_for_each(|record| add(&mut bytes, record))?;
         }
-        add(&mut bytes, &Record::Lived { ms: lived_ms })?;
-        let (mut length, mut begun) = (0, Vec::new());
+        add(&mut bytes, &Record::ClusterTime { ms: cluster_time_ms })?;
+        let (mut length, mut written_slots) = (0, Vec::new());
         for record in records {
-            begun.extend(slot_of(&record));
+            written_slots.extend(slot_of(&record));
             add(&mut bytes, &record)?;
-            if bytes.len() >= WRITE_BYTES {
+            if bytes.len() >= WRITE_BUFFER_BYTES {
                 self.files.append(&bytes)?;
                 length += bytes.len() as u64;
                 bytes.clear();
@@ -174,19 +190,21 @@ impl<F: LogFiles> DiskLog<F> {
         self.files.append(&bytes)?;
         self.files.sync()?;
         length += bytes.len() as u64;
-        self.note(length, begun, members);
+        self.record_sync(length, written_slots, members);
         Ok(())
     }
 
     /// Notes what was synced, and deletes files that nothing needs any more.
-    fn note(&mut self, length: u64, begun: Vec<(Slot, bool)>, members: &Members) {
+    fn record_sync(&mut self, length: u64, written_slots: Vec<(Slot, bool)>, members: &Members) {
         self.members = Some(members.clone());
-        self.written += length;
-        let Some((&last, segment)) = self.shelf.segments.iter_mut().next_back() else { return };
+        self.written_bytes += length;
+        let Some((&last, segment)) = self.index.segments.iter_mut().next_back() else { return };
         segment.bytes += length;
-        begun.into_iter().for_each(|(slot, anew)| self.shelf.put(slot, last, anew));
-        self.shelf.outdated().into_iter().for_each(|file| self.delete(file));
-        self.shelf.room = self.files.room();
+        written_slots
+            .into_iter()
+            .for_each(|(slot, is_snapshot)| self.index.record_slot(slot, last, is_snapshot));
+        self.index.obsolete().into_iter().for_each(|file| self.delete(file));
+        self.index.free_bytes = self.files.free_bytes();
     }
 
     fn delete(&mut self, file: u64) {
@@ -194,44 +212,47 @@ impl<F: LogFiles> DiskLog<F> {
             // The next start reads it again, which does no harm: later files have the same slots anew.
             tracing::warn!(file, %error, "data.file_stays");
         }
-        self.shelf.segments.remove(&file);
+        self.index.segments.remove(&file);
     }
 
-    /// The slots to write anew, so that the oldest file can go. The cluster has lived for `lived_ms`.
-    pub fn stale(&mut self, lived_ms: u64) -> Vec<Slot> {
-        let stale = self.shelf.stale(lived_ms);
-        self.go_on_elsewhere(&stale);
-        stale
+    /// The slots to write anew, so that the oldest file can go. The cluster has lived for `cluster_time_ms`.
+    pub fn slots_to_compact(&mut self, cluster_time_ms: u64) -> Vec<Slot> {
+        let slots = self.index.slots_to_compact(cluster_time_ms);
+        self.roll_over_for(&slots);
+        slots
     }
 
     /// The slots to write anew, so that the oldest file can go, whatever its length and age.
-    pub fn oldest(&mut self) -> Vec<Slot> {
-        let oldest = self.shelf.oldest();
-        self.go_on_elsewhere(&oldest);
-        oldest
+    pub fn force_compaction(&mut self) -> Vec<Slot> {
+        let slots = self.index.oldest_slots();
+        self.roll_over_for(&slots);
+        slots
     }
 
     /// The slots that come first if many are written anew: they give room soonest.
-    pub fn first(&self) -> Vec<Slot> {
-        self.shelf.oldest()
+    pub fn priority_slots(&self) -> Vec<Slot> {
+        self.index.oldest_slots()
     }
 
     /// A file can't go if these slots are written into it again.
-    fn go_on_elsewhere(&mut self, slots: &[Slot]) {
-        self.open &= slots.is_empty() || self.shelf.segments.len() > 1;
+    fn roll_over_for(&mut self, slots: &[Slot]) {
+        self.appendable &= slots.is_empty() || self.index.segments.len() > 1;
     }
 }
 
-fn is_full(cause: &io::Error) -> bool {
+fn is_disk_full(cause: &io::Error) -> bool {
     [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&cause.kind())
 }
 
 /// The slot of a record, and whether the record begins a new copy of all of it.
 fn slot_of(record: &Record) -> Option<(Slot, bool)> {
     match record {
-        Record::Slot { part, copy, .. } => Some((copy.slot, *part == 0)),
+        Record::Slot { part, snapshot, .. } => Some((snapshot.slot, *part == 0)),
         Record::Changes { slot, .. } | Record::Committed { slot } => Some((*slot, false)),
-        Record::Merged { copy, .. } => Some((copy.slot, false)),
-        Record::Head(_) | Record::Members { .. } | Record::Lived { .. } | Record::End => None,
+        Record::Merged { snapshot, .. } => Some((snapshot.slot, false)),
+        Record::Header(_)
+        | Record::Members { .. }
+        | Record::ClusterTime { .. }
+        | Record::CleanShutdown => None,
     }
 }

@@ -4,37 +4,37 @@
 //! The cores note what the disk must be told. From time to time the node writes and syncs that, behind the
 //! acknowledgements. At its next start it reads the folder, and later writes everything anew.
 //!
-//! - `folder`: the files on the disk, and the lock.
+//! - `directory`: the files on the disk, and the lock.
 //! - [`log`]: what goes into which file, and which files can go.
-//! - `shelf`: what each file is needed for, and what is written anew so that files can go.
+//! - `compaction`: what each file is needed for, and what is written anew so that files can go.
 //! - `found`: reads the files of an earlier start.
-//! - [`seal`]: whose data it is.
+//! - [`secret_fingerprints`]: whose data it is.
 //! - [`storage`]: where a node waits for its disk.
-//! - [`trial`]: a folder that stays as it is.
+//! - [`dry_run`]: a folder that stays as it is.
 //! - [`health`]: how the disk keeps up.
 //! - [`inspect`]: what a folder holds, for people.
-//! - [`lived`]: the age of the cluster, by which data ages while a node is away.
-mod folder;
-mod found;
+//! - [`cluster_clock`]: the age of the cluster, by which data ages while a node is away.
+pub mod cluster_clock;
+mod compaction;
+mod contents;
+mod directory;
+pub mod dry_run;
 pub mod health;
 pub mod inspect;
-pub mod lived;
 pub mod log;
-pub mod seal;
-mod shelf;
+pub mod secret_fingerprints;
 pub mod storage;
 #[cfg(test)]
 mod tests;
-pub mod trial;
 
 use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
 
-use crate::disk::Damage;
-pub use folder::{Folder, file};
-pub use found::FolderContents;
+use crate::disk::SegmentError;
+pub use contents::DataDirContents;
+pub use directory::{DataDir, segment_path};
 
 /// Numbered files, of which only the last is written. The simulations have disks of their own.
 pub trait LogFiles {
@@ -49,13 +49,13 @@ pub trait LogFiles {
     /// Waits until a power loss can't undo what was written.
     fn sync(&mut self) -> io::Result<()>;
     /// Cuts a file off after so many bytes. A power loss can undo that.
-    fn cut(&mut self, number: u64, bytes: u64) -> io::Result<()>;
+    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()>;
     /// Waits until a power loss can't change an earlier file: neither its bytes, nor where it was cut off.
     fn sync_file(&mut self, number: u64) -> io::Result<()>;
     /// Deletes a file. A power loss can undo that.
     fn delete(&mut self, number: u64) -> io::Result<()>;
     /// How many more bytes there is room for, as far as anybody knows.
-    fn room(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         u64::MAX
     }
 }
@@ -81,8 +81,8 @@ impl<F: LogFiles + ?Sized> LogFiles for Box<F> {
         (**self).sync()
     }
 
-    fn cut(&mut self, number: u64, bytes: u64) -> io::Result<()> {
-        (**self).cut(number, bytes)
+    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()> {
+        (**self).truncate(number, bytes)
     }
 
     fn sync_file(&mut self, number: u64) -> io::Result<()> {
@@ -93,8 +93,8 @@ impl<F: LogFiles + ?Sized> LogFiles for Box<F> {
         (**self).delete(number)
     }
 
-    fn room(&self) -> u64 {
-        (**self).room()
+    fn free_bytes(&self) -> u64 {
+        (**self).free_bytes()
     }
 }
 
@@ -111,16 +111,16 @@ pub enum DataDirError {
     },
     /// Another process uses it.
     #[error("`data_dir` {} is in use by another node: give each node a folder of its own", .0.display())]
-    Taken(PathBuf),
+    Locked(PathBuf),
     /// It has the data of another cluster.
     #[error(
-        "`data_dir` {} belongs to the cluster {theirs:?} with {slots} slots: name another folder, or delete it", .path.display()
+        "`data_dir` {} belongs to the cluster {cluster:?} with {slots} slots: name another folder, or delete it", .path.display()
     )]
-    Foreign {
+    OtherCluster {
         /// The folder.
         path: PathBuf,
         /// The name of that cluster.
-        theirs: String,
+        cluster: String,
         /// Its number of slots.
         slots: u16,
     },
@@ -138,26 +138,28 @@ pub enum DataDirError {
         cause: io::Error,
     },
     /// A later version wrote it.
-    #[error("`data_dir` {}: {damage}", .path.display())]
-    Later {
+    #[error("`data_dir` {}: {error}", .path.display())]
+    UnsupportedFormat {
         /// The file.
         path: PathBuf,
         /// Its format.
-        damage: Damage,
+        error: SegmentError,
     },
 }
 
 impl DataDirError {
     /// Whether only the operator can mend it.
-    pub fn is_lasting(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         match self {
             Self::Io { cause, .. } => {
                 use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
                 [PermissionDenied, ReadOnlyFilesystem].contains(&cause.kind())
             }
             // The process before this one may still be there.
-            Self::Taken(_) | Self::Incomplete { .. } => false,
-            Self::Foreign { .. } | Self::OtherSecret(_) | Self::Later { .. } => true,
+            Self::Locked(_) | Self::Incomplete { .. } => false,
+            Self::OtherCluster { .. } | Self::OtherSecret(_) | Self::UnsupportedFormat { .. } => {
+                true
+            }
         }
     }
 }

@@ -4,154 +4,177 @@ use std::path::Path;
 
 use tempfile::tempdir;
 
+use super::dry_run::DryRunStorage;
 use super::log::DiskLog;
-use super::seal::SecretMarks;
-use super::storage::{Folders, Storage as _};
-use super::trial::Untouched;
+use super::secret_fingerprints::SecretFingerprints;
+use super::storage::{FsStorage, Storage as _};
 use super::*;
-use crate::disk::{Damage, FORMAT, Head, Members, Record, Segment, append};
-use crate::ownership::replay::OnDisk;
+use crate::disk::{FORMAT, Members, Record, SegmentError, SegmentHeader, SegmentReader, append};
+use crate::ownership::replay::RecoveredState;
 use crate::protocol::ids::{Epoch, Incarnation, NodeName, Slot};
 use crate::protocol::message::OperationId;
-use crate::protocol::peer::SlotCopy;
+use crate::protocol::peer::SlotSnapshot;
 
-fn head(cluster: &str) -> Head {
+fn header(cluster: &str) -> SegmentHeader {
     let node = "n1".parse().expect("a name");
-    Head { format: FORMAT, cluster: cluster.to_owned(), slots: 64, node, lived_ms: 60_000, run: 1 }
+    SegmentHeader {
+        format: FORMAT,
+        cluster: cluster.to_owned(),
+        slots: 64,
+        node,
+        cluster_time_ms: 60_000,
+        run: 1,
+    }
 }
 
 fn names(names: &[&str]) -> Vec<NodeName> {
     names.iter().map(|name| name.parse().expect("a name")).collect()
 }
 
-fn members(there: &[&str], stable: &[&str]) -> Members {
-    Members { there: names(there), stable: names(stable) }
+fn members(recent: &[&str], stable: &[&str]) -> Members {
+    Members { recent: names(recent), stable: names(stable) }
 }
 
-fn nobody() -> Members {
+fn no_members() -> Members {
     Members::default()
 }
 
 /// All of a slot that holds nothing but the number of an operation.
-fn whole(slot: u16, number: u64) -> Record {
+fn snapshot_record(slot: u16, number: u64) -> Record {
     let applied = vec![OperationId { gateway: Incarnation(1), number }];
-    let (streams, loose, keys, users) = (vec![], vec![], vec![], vec![]);
-    let copy = SlotCopy { slot: Slot(slot), applied, streams, loose, keys, users, rare: None };
-    Record::Slot { promised: Epoch::NONE, part: 0, parts: 1, copy }
+    let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
+    let snapshot =
+        SlotSnapshot { slot: Slot(slot), applied, streams, detached, keys, users, extras: None };
+    Record::Slot { promised: Epoch::NONE, part: 0, parts: 1, snapshot }
 }
 
-fn open(path: &Path) -> (DiskLog<Folder>, OnDisk) {
-    let folder = Folder::open(path).expect("a folder of our own");
-    let found = FolderContents::of(&folder, path).and_then(|found| found.check(path, "shop", 64));
-    let found = found.expect("it is of this cluster");
-    let log = DiskLog::new(folder, head("shop"), &found.kept).expect("it can be listed");
-    (log, found.kept)
+fn open(path: &Path) -> (DiskLog<DataDir>, RecoveredState) {
+    let dir = DataDir::open(path).expect("a folder of our own");
+    let contents = DataDirContents::load(&dir, path)
+        .and_then(|contents| contents.check_cluster(path, "shop", 64));
+    let contents = contents.expect("it is of this cluster");
+    let log = DiskLog::new(dir, header("shop"), &contents.on_disk).expect("it can be listed");
+    (log, contents.on_disk)
 }
 
 fn files(path: &Path) -> Vec<u64> {
-    Folder::look(path).list().expect("it is there")
+    DataDir::read_only(path).list().expect("it is there")
 }
 
 #[test]
-fn a_new_start_goes_on_and_old_files_go_once_all_is_written_anew() {
-    let place = tempdir().expect("a folder for tests");
-    let path = place.path().join("data");
-    let (mut log, kept) = open(&path);
-    assert!(kept.is_empty() && log.known().is_empty());
-    log.write(vec![whole(1, 5), whole(2, 6)], 70_000, &members(&["n1", "n2"], &["n1", "n3"]))
-        .expect("there is room");
+fn a_restart_continues_the_log_and_old_files_are_deleted_once_all_slots_are_rewritten() {
+    let temp_dir = tempdir().expect("a folder for tests");
+    let path = temp_dir.path().join("data");
+    let (mut log, on_disk) = open(&path);
+    assert!(on_disk.is_empty() && log.slots().is_empty());
+    log.write(
+        vec![snapshot_record(1, 5), snapshot_record(2, 6)],
+        70_000,
+        &members(&["n1", "n2"], &["n1", "n3"]),
+    )
+    .expect("there is room");
     drop(log);
-    let (mut log, kept) = open(&path);
+    let (mut log, on_disk) = open(&path);
     assert_eq!(
-        (kept.lived_ms, kept.members, kept.stopped_cleanly),
+        (on_disk.cluster_time_ms, on_disk.members, on_disk.stopped_cleanly),
         (70_000, members(&["n1", "n2"], &["n1", "n3"]), false)
     );
-    assert_eq!(log.known(), [1, 2].map(Slot));
-    log.write(vec![whole(2, 7)], 80_000, &nobody()).expect("there is room");
+    assert_eq!(log.slots(), [1, 2].map(Slot));
+    log.write(vec![snapshot_record(2, 7)], 80_000, &no_members()).expect("there is room");
     assert_eq!(files(&path), [1, 2], "slot 1 begins in the old file");
-    log.write(vec![whole(1, 8)], 80_100, &nobody()).expect("there is room");
+    log.write(vec![snapshot_record(1, 8)], 80_100, &no_members()).expect("there is room");
     assert_eq!(files(&path), [2]);
-    assert!(log.stale(80_100).is_empty(), "the file is short and new");
-    assert_eq!(log.stale(80_000 + 3_600_000), [1, 2].map(Slot), "expired payloads must go");
-    log.write(vec![whole(1, 8), whole(2, 7)], 4_000_000, &nobody()).expect("there is room");
+    assert!(log.slots_to_compact(80_100).is_empty(), "the file is short and new");
+    assert_eq!(
+        log.slots_to_compact(80_000 + 3_600_000),
+        [1, 2].map(Slot),
+        "expired payloads must go"
+    );
+    log.write(vec![snapshot_record(1, 8), snapshot_record(2, 7)], 4_000_000, &no_members())
+        .expect("there is room");
     assert_eq!(files(&path), [3]);
-    log.write(vec![Record::End], 4_000_000, &nobody()).expect("there is room");
+    log.write(vec![Record::CleanShutdown], 4_000_000, &no_members()).expect("there is room");
     drop(log);
     assert!(open(&path).1.stopped_cleanly);
 }
 
 #[test]
-fn a_write_that_fails_costs_nothing_that_was_synced() {
-    let place = tempdir().expect("a folder for tests");
-    let (mut log, _) = open(place.path());
-    log.write(vec![whole(1, 5)], 1, &nobody()).expect("there is room");
-    let before = fs::read(place.path().join("0000000001.orbweb")).expect("it was just written");
+fn a_failed_write_loses_no_synced_data() {
+    let temp_dir = tempdir().expect("a folder for tests");
+    let (mut log, _) = open(temp_dir.path());
+    log.write(vec![snapshot_record(1, 5)], 1, &no_members()).expect("there is room");
+    let before = fs::read(temp_dir.path().join("0000000001.orbweb")).expect("it was just written");
     // A file that is in the way can't be created.
-    fs::write(place.path().join("0000000002.orbweb"), "in the way").expect("there is room");
-    log.stale(3_600_001);
-    let failed =
-        log.write(vec![whole(1, 6), whole(2, 6)], 2, &nobody()).expect_err("it can't be created");
-    assert_eq!(failed.slots, [1, 2].map(Slot));
-    assert_eq!(fs::read(place.path().join("0000000001.orbweb")).expect("it is there"), before);
-    fs::remove_file(place.path().join("0000000002.orbweb")).expect("it is there");
-    log.write(vec![whole(1, 6), whole(2, 6)], 3, &nobody()).expect("there is room again");
-    assert_eq!(files(place.path()), [2]);
+    fs::write(temp_dir.path().join("0000000002.orbweb"), "in the way").expect("there is room");
+    log.slots_to_compact(3_600_001);
+    let error = log
+        .write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], 2, &no_members())
+        .expect_err("it can't be created");
+    assert_eq!(error.slots, [1, 2].map(Slot));
+    assert_eq!(fs::read(temp_dir.path().join("0000000001.orbweb")).expect("it is there"), before);
+    fs::remove_file(temp_dir.path().join("0000000002.orbweb")).expect("it is there");
+    log.write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], 3, &no_members())
+        .expect("there is room again");
+    assert_eq!(files(temp_dir.path()), [2]);
 }
 
 #[test]
-fn an_old_file_that_somebody_has_deleted_is_no_fault() {
-    let place = tempdir().expect("a folder for tests");
-    let (mut log, _) = open(place.path());
-    log.write(vec![whole(1, 5)], 1, &nobody()).expect("there is room");
-    log.stale(3_600_001);
-    fs::remove_file(file(place.path(), 1)).expect("it was just written");
+fn an_old_file_that_was_deleted_externally_is_not_an_error() {
+    let temp_dir = tempdir().expect("a folder for tests");
+    let (mut log, _) = open(temp_dir.path());
+    log.write(vec![snapshot_record(1, 5)], 1, &no_members()).expect("there is room");
+    log.slots_to_compact(3_600_001);
+    fs::remove_file(segment_path(temp_dir.path(), 1)).expect("it was just written");
     for number in [6, 7] {
-        log.write(vec![whole(1, number)], 3_600_002, &nobody()).expect("there is room");
+        log.write(vec![snapshot_record(1, number)], 3_600_002, &no_members())
+            .expect("there is room");
     }
-    assert_eq!(files(place.path()), [2]);
+    assert_eq!(files(temp_dir.path()), [2]);
 }
 
 #[test]
-fn a_folder_that_does_not_fit_names_the_cause() {
-    let place = tempdir().expect("a folder for tests");
-    let (mut log, _) = open(place.path());
-    let second = Folder::open(place.path()).expect_err("it is in use").to_string();
+fn a_locked_foreign_or_corrupt_directory_reports_the_cause() {
+    let temp_dir = tempdir().expect("a folder for tests");
+    let (mut log, _) = open(temp_dir.path());
+    let second = DataDir::open(temp_dir.path()).expect_err("it is in use").to_string();
     assert!(second.contains("in use by another node"), "{second}");
-    log.write(vec![whole(1, 5)], 60_000, &members(&["n1"], &[])).expect("there is room");
+    log.write(vec![snapshot_record(1, 5)], 60_000, &members(&["n1"], &[])).expect("there is room");
     let read = |cluster| {
-        let found = FolderContents::of(&Folder::look(place.path()), place.path())?;
-        found.check(place.path(), cluster, 64)
+        let contents =
+            DataDirContents::load(&DataDir::read_only(temp_dir.path()), temp_dir.path())?;
+        contents.check_cluster(temp_dir.path(), cluster, 64)
     };
     let foreign = read("other").expect_err("of another cluster").to_string();
     assert!(foreign.contains(r#"belongs to the cluster "shop" with 64 slots"#), "{foreign}");
-    fs::write(file(place.path(), 2), "not a segment").expect("there is room");
-    let found = read("shop").expect("damage prevents no start");
-    assert_eq!(found.damaged, vec![(2, Damage::Headless)]);
-    let text = inspect::describe(place.path()).expect("it can be read");
+    fs::write(segment_path(temp_dir.path(), 2), "not a segment").expect("there is room");
+    let contents = read("shop").expect("damage prevents no start");
+    assert_eq!(contents.corrupt, vec![(2, SegmentError::MissingHeader)]);
+    let text = inspect::describe(temp_dir.path()).expect("it can be read");
     assert!(text.contains("cluster      shop\n") && text.contains("damaged "), "{text}");
 }
 
 #[test]
-fn a_folder_opens_with_the_secrets_that_its_cluster_accepted() {
-    let place = tempdir().expect("a folder for tests");
-    let path = place.path();
-    let seal =
-        |secrets: &[&str]| SecretMarks::of(secrets.iter().map(|secret| (*secret).to_owned()));
-    let opens = |secrets: &[&str]| Folders.seal(path, &seal(secrets)).is_ok();
-    fs::write(file(path, 1), "data").expect("there is room");
+fn a_directory_opens_with_the_secrets_that_its_cluster_accepted() {
+    let temp_dir = tempdir().expect("a folder for tests");
+    let path = temp_dir.path();
+    let fingerprints = |secrets: &[&str]| {
+        SecretFingerprints::new(secrets.iter().map(|secret| (*secret).to_owned()))
+    };
+    let opens = |secrets: &[&str]| FsStorage.check_and_mark(path, &fingerprints(secrets)).is_ok();
+    fs::write(segment_path(path, 1), "data").expect("there is room");
     assert!(opens(&["old"]), "an earlier version wrote it, or another node made it just now");
     assert!(!opens(&["other"]) && !opens(&["new"]));
-    let error = seal(&["new"]).check(path).expect_err("it has data").to_string();
+    let error = fingerprints(&["new"]).check(path).expect_err("it has data").to_string();
     assert!(error.contains("another secret") && error.contains("`previous_secret`"), "{error}");
     assert!(opens(&["new", "old"]) && opens(&["old"]), "the replacement can be taken back");
     assert!(opens(&["new", "old"]) && opens(&["new"]) && !opens(&["old"]));
     assert!(opens(&[]), "a node alone needs no secret");
-    fs::remove_file(file(path, 1)).expect("it is there");
+    fs::remove_file(segment_path(path, 1)).expect("it is there");
     assert!(opens(&["other"]), "nothing of the cluster before is left");
 }
 
 #[test]
-fn a_folder_of_the_first_version_can_be_inspected() {
+fn a_version_1_directory_can_be_inspected() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data-1");
     let text = inspect::describe(&golden).expect("it can be read");
     for line in [
@@ -163,24 +186,24 @@ fn a_folder_of_the_first_version_can_be_inspected() {
     ] {
         assert!(text.lines().any(|it| it == line), "{line} in {text}");
     }
-    let bytes = fs::read(file(&golden, 1)).expect("it belongs to the repository");
-    assert_eq!(Segment::open(&bytes).expect("it has a head").head.slots, 16);
+    let bytes = fs::read(segment_path(&golden, 1)).expect("it belongs to the repository");
+    assert_eq!(SegmentReader::open(&bytes).expect("it has a head").header.slots, 16);
 }
 
 /// Made by one of three nodes after another had died and come back. The first golden folder has the records that this one
 /// lacks.
 #[test]
-fn a_folder_of_the_first_version_with_copies_of_other_nodes_can_be_read() {
+fn a_version_1_directory_with_snapshots_from_other_nodes_can_be_read() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data-1-copies");
-    let bytes = fs::read(file(&golden, 1)).expect("it belongs to the repository");
-    let records: Vec<Record> = Segment::open(&bytes)
+    let bytes = fs::read(segment_path(&golden, 1)).expect("it belongs to the repository");
+    let records: Vec<Record> = SegmentReader::open(&bytes)
         .expect("it has a head")
         .map(|record| record.expect("nothing is damaged"))
         .collect();
-    let has = |is: fn(&Record) -> bool| records.iter().any(is);
-    assert!(has(|record| matches!(record, Record::Members { .. })));
-    assert!(has(|record| matches!(record, Record::Merged { owner: true, .. })));
-    assert!(has(|record| matches!(record, Record::Committed { .. })));
+    let has_record = |matches_kind: fn(&Record) -> bool| records.iter().any(matches_kind);
+    assert!(has_record(|record| matches!(record, Record::Members { .. })));
+    assert!(has_record(|record| matches!(record, Record::Merged { from_owner: true, .. })));
+    assert!(has_record(|record| matches!(record, Record::Committed { .. })));
     let text = inspect::describe(&golden).expect("it can be read");
     for line in ["members      n1, n2, n3", "streams      8", "publications 25", "complete     yes"]
     {
@@ -190,43 +213,44 @@ fn a_folder_of_the_first_version_with_copies_of_other_nodes_can_be_read() {
 
 #[test]
 fn publications_that_have_expired_are_not_counted() {
-    let place = tempdir().expect("a folder for tests");
+    let temp_dir = tempdir().expect("a folder for tests");
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data-1");
-    let mut bytes = fs::read(file(&golden, 1)).expect("it belongs to the repository");
-    append(&mut bytes, &Record::Lived { ms: 3_600_000 }).expect("our own types can be written");
-    fs::write(file(place.path(), 1), bytes).expect("there is room");
-    let text = inspect::describe(place.path()).expect("it can be read");
+    let mut bytes = fs::read(segment_path(&golden, 1)).expect("it belongs to the repository");
+    append(&mut bytes, &Record::ClusterTime { ms: 3_600_000 })
+        .expect("our own types can be written");
+    fs::write(segment_path(temp_dir.path(), 1), bytes).expect("there is room");
+    let text = inspect::describe(temp_dir.path()).expect("it can be read");
     assert!(text.lines().any(|line| line == "publications 0"), "{text}");
 }
 
 #[test]
-fn a_trial_finds_a_lock_that_a_node_could_not_take() {
-    let place = tempdir().expect("a folder for tests");
-    let path = place.path();
-    Untouched.open(path).expect("a node can make the lock");
+fn a_dry_run_detects_a_lock_that_a_node_could_not_take() {
+    let temp_dir = tempdir().expect("a folder for tests");
+    let path = temp_dir.path();
+    DryRunStorage.open(path).expect("a node can make the lock");
     assert!(fs::read_dir(path).expect("it is there").next().is_none(), "a trial makes nothing");
     // Something that isn't a file can't be opened by any user.
     fs::create_dir(path.join("lock")).expect("there is room");
     let error = |opened: Result<_, DataDirError>| opened.err().map(|error| error.to_string());
-    let said = error(Untouched.open(path).map(drop)).expect("a fault");
-    assert_eq!(Some(said), error(Folder::open(path).map(drop)), "the node says the same");
+    let message = error(DryRunStorage.open(path).map(drop)).expect("a fault");
+    assert_eq!(Some(message), error(DataDir::open(path).map(drop)), "the node says the same");
 }
 
 #[test]
-fn only_a_failed_disk_with_data_is_worth_reading() {
-    let place = tempdir().expect("a folder for tests");
-    let folder = Folder::look(place.path());
-    let is = |kind: io::ErrorKind| folder.is_worth_reading(&kind.into());
-    assert!(!is(io::ErrorKind::ReadOnlyFilesystem), "it never worked");
-    fs::write(file(place.path(), 1), "data").expect("there is room");
-    assert!(is(io::ErrorKind::ReadOnlyFilesystem) && is(io::ErrorKind::StorageFull));
-    assert!(!is(io::ErrorKind::PermissionDenied), "only the operator can mend that");
+fn only_a_failed_disk_with_data_is_used_read_only() {
+    let temp_dir = tempdir().expect("a folder for tests");
+    let dir = DataDir::read_only(temp_dir.path());
+    let is_usable = |kind: io::ErrorKind| dir.is_usable_read_only(&kind.into());
+    assert!(!is_usable(io::ErrorKind::ReadOnlyFilesystem), "it never worked");
+    fs::write(segment_path(temp_dir.path(), 1), "data").expect("there is room");
+    assert!(is_usable(io::ErrorKind::ReadOnlyFilesystem) && is_usable(io::ErrorKind::StorageFull));
+    assert!(!is_usable(io::ErrorKind::PermissionDenied), "only the operator can mend that");
 }
 
 /// Files of another user.
-struct Foreign;
+struct ForbiddenFiles;
 
-impl LogFiles for Foreign {
+impl LogFiles for ForbiddenFiles {
     fn list(&self) -> io::Result<Vec<u64>> {
         Ok(vec![1])
     }
@@ -242,7 +266,7 @@ impl LogFiles for Foreign {
     fn sync(&mut self) -> io::Result<()> {
         Ok(())
     }
-    fn cut(&mut self, _: u64, _: u64) -> io::Result<()> {
+    fn truncate(&mut self, _: u64, _: u64) -> io::Result<()> {
         Ok(())
     }
     fn sync_file(&mut self, _: u64) -> io::Result<()> {
@@ -254,24 +278,25 @@ impl LogFiles for Foreign {
 }
 
 #[test]
-fn files_that_belong_to_somebody_else_are_not_taken_for_damaged() {
-    let error = FolderContents::read(&Foreign).expect_err("they may be sound").to_string();
+fn files_of_another_user_are_not_treated_as_corrupt() {
+    let error = DataDirContents::read(&ForbiddenFiles).expect_err("they may be sound").to_string();
     assert!(error.starts_with("file 1: permission denied"), "{error}");
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn pipes_in_the_place_of_files_hold_nobody_up() {
+fn fifos_in_place_of_files_do_not_block() {
     use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-    let place = tempdir().expect("a folder for tests");
+    let temp_dir = tempdir().expect("a folder for tests");
     let pipe = |path: &Path| {
         mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a pipe");
     };
-    pipe(&file(place.path(), 1));
-    let found = FolderContents::read(&Folder::look(place.path())).expect("it can be listed");
-    assert!(matches!(&found.damaged[..], [(1, Damage::Unreadable(_))]), "{:?}", found.damaged);
-    pipe(&place.path().join("lock"));
-    let error = Folder::open(place.path()).expect_err("no lock").to_string();
+    pipe(&segment_path(temp_dir.path(), 1));
+    let contents =
+        DataDirContents::read(&DataDir::read_only(temp_dir.path())).expect("it can be listed");
+    assert!(matches!(&contents.corrupt[..], [(1, SegmentError::Io(_))]), "{:?}", contents.corrupt);
+    pipe(&temp_dir.path().join("lock"));
+    let error = DataDir::open(temp_dir.path()).expect_err("no lock").to_string();
     assert!(error.contains("not a file"), "{error}");
 }

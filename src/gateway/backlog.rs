@@ -27,7 +27,7 @@ pub const WRITE_BYTES_MAX: usize = 256 * 1024;
 const IDLE_CAPACITY: usize = 8;
 /// The part of a backlog that is freed beyond the need when publications are dropped to make room. Otherwise each new
 /// publication would search the backlog for one to drop.
-const SPARE_PART: usize = 16;
+const HEADROOM_DIVISOR: usize = 16;
 
 /// The backlog can't take the frame, and doesn't hold it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -36,63 +36,63 @@ pub struct Full;
 
 /// Whether a frame may be dropped while it waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FrameMark(u64);
+pub struct DropPolicy(u64);
 
-impl FrameMark {
+impl DropPolicy {
     /// It reaches the client, or the connection ends.
-    pub const KEPT: Self = Self(0);
+    pub const KEEP: Self = Self(0);
     /// A publication that may be dropped when there is no room.
-    pub const OLDEST: Self = Self(1);
+    pub const DROP_OLDEST: Self = Self(1);
     /// An answer to this client alone. It is kept.
-    const ANSWER: Self = Self(2);
+    const REPLY: Self = Self(2);
     /// A further part of the answer before it. Other clients get the same part, too.
-    const END: Self = Self(3);
+    const REPLY_TAIL: Self = Self(3);
 
     /// A publication that the next one of its topic replaces; `topic` is a hash of the channel's name.
-    pub fn latest(topic: u64) -> Self {
+    pub fn keep_latest(topic: u64) -> Self {
         Self(topic | 4)
     }
 
-    fn is_answer(self) -> bool {
-        matches!(self, Self::ANSWER | Self::END)
+    fn is_reply(self) -> bool {
+        matches!(self, Self::REPLY | Self::REPLY_TAIL)
     }
 
     /// Whether the next publication of its topic replaces it.
-    pub fn is_latest(self) -> bool {
+    pub fn is_keep_latest(self) -> bool {
         self.0 >= 4
     }
 }
 
 /// A frame, or a part of one.
 #[derive(Debug)]
-struct WaitingFrame {
+struct QueuedFrame {
     bytes: Bytes,
-    mark: FrameMark,
+    policy: DropPolicy,
 }
 
 /// Frames in order.
 #[derive(Debug)]
 pub struct Backlog {
     /// Bytes that may wait, without answers.
-    most: usize,
+    limit: usize,
     /// Kept apart: most frames leave before the next one comes, and need no queue.
-    first: Option<WaitingFrame>,
+    first: Option<QueuedFrame>,
     /// The frames behind the first; empty if there is no first.
-    rest: VecDeque<WaitingFrame>,
+    rest: VecDeque<QueuedFrame>,
     bytes: usize,
     /// Bytes beyond the limit that may wait. Each answer brings its own room. Publications that come while
     /// the client reads the answer may use that room.
-    room: usize,
+    extra_capacity: usize,
     /// Bytes of answers.
-    answers: usize,
+    reply_bytes: usize,
     /// Bytes of answers that no other backlog holds.
-    own: usize,
+    exclusive: usize,
     /// Bytes of such an answer that are written already. They take memory until its last byte is.
-    own_written: u32,
+    exclusive_written: u32,
     /// Whether a part of the first frame has been written.
-    begun: bool,
+    partially_written: bool,
     /// Bytes that the memory budget counts for it; see [`Unsent`](super::unsent::Unsent).
-    pub(super) counted: usize,
+    pub(super) accounted: usize,
 }
 
 impl Default for Backlog {
@@ -102,108 +102,109 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// A backlog in which `most` bytes may wait, beside answers.
-    pub fn new(most: usize) -> Self {
+    /// A backlog in which `limit` bytes may wait, beside answers.
+    pub fn new(limit: usize) -> Self {
         Self {
-            most,
+            limit,
             first: None,
             rest: VecDeque::new(),
             bytes: 0,
-            room: 0,
-            answers: 0,
-            own: 0,
-            own_written: 0,
-            begun: false,
-            counted: 0,
+            extra_capacity: 0,
+            reply_bytes: 0,
+            exclusive: 0,
+            exclusive_written: 0,
+            partially_written: false,
+            accounted: 0,
         }
     }
 
     /// Adds an answer to the client behind the other frames.
     pub fn try_push_reply(&mut self, frame: Bytes) -> Result<(), Full> {
-        self.make_room(frame.len())?;
-        self.own += frame.len();
-        self.push(frame, FrameMark::ANSWER);
+        self.reserve_for_reply(frame.len())?;
+        self.exclusive += frame.len();
+        self.push(frame, DropPolicy::REPLY);
         Ok(())
     }
 
-    /// Adds an answer in parts. Other clients get the same `end`, too. `behind` may be empty.
-    pub fn try_push_long_reply(
+    /// Adds an answer in parts. Other clients get the same `tail`, too. `trailer` may be empty.
+    pub fn try_push_shared_reply(
         &mut self,
-        beginning: Bytes,
-        end: Bytes,
-        behind: Bytes,
+        head: Bytes,
+        tail: Bytes,
+        trailer: Bytes,
     ) -> Result<(), Full> {
-        self.make_room(beginning.len() + end.len() + behind.len())?;
-        self.own += beginning.len();
-        self.push(beginning, FrameMark::ANSWER);
-        self.push(end, FrameMark::END);
-        if !behind.is_empty() {
-            self.push(behind, FrameMark::END);
+        self.reserve_for_reply(head.len() + tail.len() + trailer.len())?;
+        self.exclusive += head.len();
+        self.push(head, DropPolicy::REPLY);
+        self.push(tail, DropPolicy::REPLY_TAIL);
+        if !trailer.is_empty() {
+            self.push(trailer, DropPolicy::REPLY_TAIL);
         }
         Ok(())
     }
 
-    fn make_room(&mut self, answer: usize) -> Result<(), Full> {
-        if self.answers + answer > REPLY_BYTES_MAX {
+    fn reserve_for_reply(&mut self, reply_len: usize) -> Result<(), Full> {
+        if self.reply_bytes + reply_len > REPLY_BYTES_MAX {
             return Err(Full);
         }
-        self.answers += answer;
-        self.room += answer;
+        self.reply_bytes += reply_len;
+        self.extra_capacity += reply_len;
         Ok(())
     }
 
     /// Adds a frame that the client didn't ask for behind the other frames.
-    pub fn try_push(&mut self, frame: Bytes, mark: FrameMark) -> Result<(), Full> {
-        if self.bytes + frame.len() > self.most + self.room {
+    pub fn try_push(&mut self, frame: Bytes, policy: DropPolicy) -> Result<(), Full> {
+        if self.bytes + frame.len() > self.limit + self.extra_capacity {
             return Err(Full);
         }
-        self.push(frame, mark);
+        self.push(frame, policy);
         Ok(())
     }
 
-    fn push(&mut self, bytes: Bytes, mark: FrameMark) {
+    fn push(&mut self, bytes: Bytes, policy: DropPolicy) {
         self.bytes += bytes.len();
-        let waiting = WaitingFrame { bytes, mark };
+        let queued = QueuedFrame { bytes, policy };
         match self.first {
-            None => self.first = Some(waiting),
-            Some(_) => self.rest.push_back(waiting),
+            None => self.first = Some(queued),
+            Some(_) => self.rest.push_back(queued),
         }
     }
 
     /// Drops the oldest of the publications that may be dropped, until a frame of this length has room and
     /// some bytes are spare. Returns how many were dropped.
     pub fn drop_oldest(&mut self, bytes: usize) -> usize {
-        let spare = self.most / SPARE_PART;
-        let mut wanted = (self.bytes + bytes + spare).saturating_sub(self.most + self.room);
-        self.drop_if(|waiting| {
-            let goes = waiting.mark == FrameMark::OLDEST && wanted > 0;
-            if goes {
-                wanted = wanted.saturating_sub(waiting.bytes.len());
+        let headroom = self.limit / HEADROOM_DIVISOR;
+        let mut to_free =
+            (self.bytes + bytes + headroom).saturating_sub(self.limit + self.extra_capacity);
+        self.drop_if(|queued| {
+            let should_drop = queued.policy == DropPolicy::DROP_OLDEST && to_free > 0;
+            if should_drop {
+                to_free = to_free.saturating_sub(queued.bytes.len());
             }
-            goes
+            should_drop
         })
     }
 
     /// Drops the publications that a new one with this mark replaces. Returns how many were dropped.
-    pub fn drop_replaced(&mut self, mark: FrameMark) -> usize {
-        self.drop_if(|waiting| mark.is_latest() && waiting.mark == mark)
+    pub fn drop_superseded(&mut self, policy: DropPolicy) -> usize {
+        self.drop_if(|queued| policy.is_keep_latest() && queued.policy == policy)
     }
 
     /// Drops the frames for which `goes` is true, except one that is partly written. Only for frames that
     /// aren't a part of an answer.
-    fn drop_if(&mut self, mut goes: impl FnMut(&WaitingFrame) -> bool) -> usize {
+    fn drop_if(&mut self, mut should_drop: impl FnMut(&QueuedFrame) -> bool) -> usize {
         let (mut count, mut bytes) = (0, 0);
-        let mut stays = |waiting: &WaitingFrame| {
-            let goes = goes(waiting);
-            if goes {
+        let mut should_keep = |queued: &QueuedFrame| {
+            let should_drop = should_drop(queued);
+            if should_drop {
                 count += 1;
-                bytes += waiting.bytes.len();
+                bytes += queued.bytes.len();
             }
-            !goes
+            !should_drop
         };
-        let first = self.begun || self.first.as_ref().is_none_or(&mut stays);
-        self.rest.retain(stays);
-        if !first {
+        let keep_first = self.partially_written || self.first.as_ref().is_none_or(&mut should_keep);
+        self.rest.retain(should_keep);
+        if !keep_first {
             self.first = self.rest.pop_front();
         }
         self.bytes -= bytes;
@@ -212,22 +213,23 @@ impl Backlog {
 
     /// Drops all frames except the rest of one that is partly written, and adds `last` regardless of the
     /// limit. This is what a connection is told when it is closed because it reads too slowly.
-    pub fn cut_short(&mut self, last: Bytes) {
+    pub fn replace_with_final(&mut self, last: Bytes) {
         // A TLS socket may have sent a frame of one byte, which is a ping, before it calls it written.
-        self.first.take_if(|first| !self.begun && first.bytes.len() > 1);
-        let ends = self.rest.iter().take_while(|next| next.mark == FrameMark::END).count();
-        self.rest.truncate(if self.first.is_some() { ends } else { 0 });
-        self.bytes = self.sum(|_| true);
-        self.answers = self.sum(FrameMark::is_answer);
-        self.own = self.sum(|mark| mark == FrameMark::ANSWER);
-        self.push(last, FrameMark::KEPT);
+        self.first.take_if(|first| !self.partially_written && first.bytes.len() > 1);
+        let tail_parts =
+            self.rest.iter().take_while(|next| next.policy == DropPolicy::REPLY_TAIL).count();
+        self.rest.truncate(if self.first.is_some() { tail_parts } else { 0 });
+        self.bytes = self.sum_bytes(|_| true);
+        self.reply_bytes = self.sum_bytes(DropPolicy::is_reply);
+        self.exclusive = self.sum_bytes(|policy| policy == DropPolicy::REPLY);
+        self.push(last, DropPolicy::KEEP);
     }
 
-    fn sum(&self, of: impl Fn(FrameMark) -> bool) -> usize {
-        self.waiting().filter(|waiting| of(waiting.mark)).map(|waiting| waiting.bytes.len()).sum()
+    fn sum_bytes(&self, filter: impl Fn(DropPolicy) -> bool) -> usize {
+        self.frames().filter(|queued| filter(queued.policy)).map(|queued| queued.bytes.len()).sum()
     }
 
-    fn waiting(&self) -> impl Iterator<Item = &WaitingFrame> {
+    fn frames(&self) -> impl Iterator<Item = &QueuedFrame> {
         self.first.iter().chain(&self.rest)
     }
 
@@ -242,19 +244,21 @@ impl Backlog {
     }
 
     /// Bytes of answers that wait.
-    pub fn answer_bytes(&self) -> usize {
-        self.answers
+    pub fn reply_bytes(&self) -> usize {
+        self.reply_bytes
     }
 
     /// Bytes of memory that would be free without this backlog. Frames that others hold, too, don't count.
-    pub fn own_bytes(&self) -> usize {
-        self.own + self.own_written as usize + self.rest.capacity() * size_of::<WaitingFrame>()
+    pub fn exclusive_bytes(&self) -> usize {
+        self.exclusive
+            + self.exclusive_written as usize
+            + self.rest.capacity() * size_of::<QueuedFrame>()
     }
 
     /// The frames that other backlogs may hold, too, without parts of answers.
     pub fn deliveries(&self) -> impl Iterator<Item = &Bytes> {
-        let deliveries = self.waiting().filter(|waiting| !waiting.mark.is_answer());
-        deliveries.map(|waiting| &waiting.bytes)
+        let deliveries = self.frames().filter(|queued| !queued.policy.is_reply());
+        deliveries.map(|queued| &queued.bytes)
     }
 
     /// Calls `write` with what to write next.
@@ -264,13 +268,13 @@ impl Backlog {
                 write(&[IoSlice::new(&only.bytes[..only.bytes.len().min(WRITE_BYTES_MAX)])])
             }
             _ => {
-                let mut left = WRITE_BYTES_MAX;
-                let next = self.waiting().take(WRITE_SLICES_MAX).map_while(|waiting| {
-                    let part = waiting.bytes.len().min(left);
-                    left -= part;
-                    (part > 0).then(|| IoSlice::new(&waiting.bytes[..part]))
+                let mut remaining = WRITE_BYTES_MAX;
+                let slices = self.frames().take(WRITE_SLICES_MAX).map_while(|queued| {
+                    let len = queued.bytes.len().min(remaining);
+                    remaining -= len;
+                    (len > 0).then(|| IoSlice::new(&queued.bytes[..len]))
                 });
-                write(&next.collect::<SmallVec<[_; 8]>>())
+                write(&slices.collect::<SmallVec<[_; 8]>>())
             }
         }
     }
@@ -279,41 +283,42 @@ impl Backlog {
     pub fn advance(&mut self, mut written: usize) {
         if written == self.bytes && self.rest.is_empty() {
             // Nearly every write ends here.
-            (self.first, self.begun, self.own_written) = (None, false, 0);
-            (self.bytes, self.room, self.answers, self.own) = (0, 0, 0, 0);
+            (self.first, self.partially_written, self.exclusive_written) = (None, false, 0);
+            (self.bytes, self.extra_capacity, self.reply_bytes, self.exclusive) = (0, 0, 0, 0);
             return;
         }
         self.bytes -= written.min(self.bytes);
-        self.room = self.room.min(self.bytes);
+        self.extra_capacity = self.extra_capacity.min(self.bytes);
         while let Some(first) = &mut self.first {
-            let part = first.bytes.len().min(written);
-            if first.mark.is_answer() {
-                self.answers -= part;
+            let len = first.bytes.len().min(written);
+            if first.policy.is_reply() {
+                self.reply_bytes -= len;
             }
-            if first.mark == FrameMark::ANSWER {
-                self.own -= part;
-                self.own_written += part as u32;
+            if first.policy == DropPolicy::REPLY {
+                self.exclusive -= len;
+                self.exclusive_written += len as u32;
             }
-            if part < first.bytes.len() {
-                first.bytes.advance(part);
-                self.begun |= part > 0;
+            if len < first.bytes.len() {
+                first.bytes.advance(len);
+                self.partially_written |= len > 0;
                 return;
             }
-            written -= part;
-            self.own_written = 0;
+            written -= len;
+            self.exclusive_written = 0;
             self.first = self.rest.pop_front();
-            self.begun = self.first.as_ref().is_some_and(|next| next.mark == FrameMark::END);
+            self.partially_written =
+                self.first.as_ref().is_some_and(|next| next.policy == DropPolicy::REPLY_TAIL);
         }
         self.rest.shrink_to(IDLE_CAPACITY);
     }
 
     /// Moves the frames of another backlog behind those of this one.
     pub fn append(&mut self, other: Self) {
-        self.room += other.room;
-        self.answers += other.answers;
-        self.own += other.own;
-        for WaitingFrame { bytes, mark } in other.first.into_iter().chain(other.rest) {
-            self.push(bytes, mark);
+        self.extra_capacity += other.extra_capacity;
+        self.reply_bytes += other.reply_bytes;
+        self.exclusive += other.exclusive;
+        for QueuedFrame { bytes, policy } in other.first.into_iter().chain(other.rest) {
+            self.push(bytes, policy);
         }
     }
 }

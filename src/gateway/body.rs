@@ -6,24 +6,24 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 
 /// A body that calls `end` once: behind its last part, or when nobody wants more of it.
-pub(super) struct Ending<B, F: FnOnce()> {
+pub(super) struct NotifyOnEnd<B, F: FnOnce()> {
     body: B,
-    end: Option<F>,
+    on_end: Option<F>,
 }
 
-impl<B, F: FnOnce()> Ending<B, F> {
-    pub(super) fn new(body: B, end: F) -> Self {
-        Self { body, end: Some(end) }
+impl<B, F: FnOnce()> NotifyOnEnd<B, F> {
+    pub(super) fn new(body: B, on_end: F) -> Self {
+        Self { body, on_end: Some(on_end) }
     }
 
-    fn end(&mut self) {
-        if let Some(end) = self.end.take() {
-            end();
+    fn notify(&mut self) {
+        if let Some(on_end) = self.on_end.take() {
+            on_end();
         }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin, F: FnOnce() + Unpin> Body for Ending<B, F> {
+impl<B: Body<Data = Bytes> + Unpin, F: FnOnce() + Unpin> Body for NotifyOnEnd<B, F> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -33,7 +33,7 @@ impl<B: Body<Data = Bytes> + Unpin, F: FnOnce() + Unpin> Body for Ending<B, F> {
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let next = Pin::new(&mut self.body).poll_frame(context);
         if matches!(next, Poll::Ready(None)) || self.body.is_end_stream() {
-            self.end();
+            self.notify();
         }
         next
     }
@@ -47,8 +47,8 @@ impl<B: Body<Data = Bytes> + Unpin, F: FnOnce() + Unpin> Body for Ending<B, F> {
     }
 }
 
-impl<B, F: FnOnce()> Drop for Ending<B, F> {
+impl<B, F: FnOnce()> Drop for NotifyOnEnd<B, F> {
     fn drop(&mut self) {
-        self.end();
+        self.notify();
     }
 }

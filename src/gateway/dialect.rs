@@ -18,12 +18,12 @@ use crate::protocol::ids::ClientId;
 use crate::protocol::message::{ClientInfo, Message, Publication};
 
 /// Receives the clients that speak a dialect.
-pub trait Reception: fmt::Debug + Send + Sync {
+pub trait DialectAcceptor: fmt::Debug + Send + Sync {
     /// The path to which they connect, as routes have it.
     fn path(&self) -> &'static str;
 
     /// Finds out by the address of a handshake who comes.
-    fn receive(&self, uri: &Uri) -> Introduction;
+    fn accept(&self, uri: &Uri) -> DialectHandshake;
 
     /// The dialect with this [`Dialect::id`], if there still is one. It may go by other settings than before.
     fn dialect(&self, id: &str) -> Option<Arc<dyn Dialect>>;
@@ -31,7 +31,7 @@ pub trait Reception: fmt::Debug + Send + Sync {
 
 /// A client that comes.
 #[derive(Debug)]
-pub struct Introduction {
+pub struct DialectHandshake {
     /// The client's words for what sessions do.
     pub dialect: Arc<dyn Dialect>,
     /// The name that the client's library gives itself.
@@ -43,7 +43,7 @@ pub struct Introduction {
     /// The connections that clients with this [`Dialect::id`] may have at this node; 0 = no limit.
     pub connections_max: u32,
     /// Set if the client may not stay. It is told so over its connection: after another answer it would come again.
-    pub refused: Option<Rejection>,
+    pub rejection: Option<Rejection>,
 }
 
 /// The end of a connection that a client has to blame itself for.
@@ -52,12 +52,12 @@ pub struct Rejection {
     /// The cause under which it is logged and counted.
     pub cause: Cause,
     /// The end. The operator gets the reason, too.
-    pub end: Farewell,
+    pub close: CloseReason,
 }
 
 /// The end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Farewell {
+pub struct CloseReason {
     /// The close code.
     pub code: u16,
     /// The reason for the client.
@@ -70,67 +70,71 @@ pub trait Dialect: fmt::Debug + Send + Sync {
     /// The protocol's name.
     fn name(&self) -> &'static str;
 
-    /// The word by which a [`Reception`] finds it again.
+    /// The word by which a [`DialectAcceptor`] finds it again.
     fn id(&self) -> &str;
 
     /// Tells a client that it is connected.
-    fn greet(&self, client: ClientId, ping_interval: Duration) -> Vec<u8>;
+    fn encode_connected(&self, client: ClientId, ping_interval: Duration) -> Vec<u8>;
 
     /// Understands a message of a client.
-    fn read(&self, message: &str, client: &ClientInfo) -> Deed;
+    fn decode(&self, message: &str, client: &ClientInfo) -> ClientAction;
 
     /// Tells a client that its subscription has begun. `last`: the publications that follow at once; `None` = the client has
-    /// had the subscription before. Empty = that is told with the channel's [members](Self::members).
-    fn begin(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8>;
+    /// had the subscription before. Empty = that is told with the channel's [members](Self::encode_members).
+    fn encode_subscribed(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8>;
 
     /// Tells a client that something was refused. `channel`: the one to which it wanted to subscribe, if it did.
-    fn refuse(&self, channel: Option<&Channel>, code: ErrorCode, why: &str) -> Vec<u8>;
+    fn encode_error(&self, channel: Option<&Channel>, code: ErrorCode, detail: &str) -> Vec<u8>;
 
     /// The words for a push. Empty = clients aren't told.
-    fn push(&self, push: &Push<'_>) -> Vec<u8>;
+    fn encode_push(&self, push: &Push<'_>) -> Vec<u8>;
 
     /// Hears what a client publishes, once that is allowed.
-    fn note_publication(&self, channel: &Channel, message: &Message);
+    fn on_publish(&self, channel: &Channel, message: &Message);
 
     /// The connection that doesn't get a publication.
-    fn except(&self, message: &Message) -> Option<ClientId>;
+    fn excluded_client(&self, message: &Message) -> Option<ClientId>;
 
     /// Whether new subscribers of a channel are told who is there, and then of each user who comes or has left.
     fn has_members(&self, channel: &Channel) -> bool;
 
     /// Tells a new subscriber who is there. `users` has one client of each user.
-    fn members(&self, channel: &Channel, users: &mut dyn Iterator<Item = &ClientInfo>) -> Vec<u8>;
+    fn encode_members(
+        &self,
+        channel: &Channel,
+        users: &mut dyn Iterator<Item = &ClientInfo>,
+    ) -> Vec<u8>;
 
     /// The last message before the end of a connection, and the code to close it with. The message may be empty.
-    fn close(&self, end: &Farewell) -> (Vec<u8>, u16);
+    fn encode_close(&self, close: &CloseReason) -> (Vec<u8>, u16);
 }
 
 /// A client's wish.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum ClientAction {
     /// It only needs this answer.
-    Answer(Vec<u8>),
+    Reply(Vec<u8>),
     /// Subscribe it.
     Subscribe(GrantedChannel),
     /// End its subscription.
     Unsubscribe(Channel),
     /// Publish to the other subscribers of a channel. Nothing is kept.
-    Publish(Utterance),
+    Publish(ClientPublication),
     /// It has proved who its user is, and gets this answer.
     SignIn {
         /// The user.
         user: Arc<str>,
         /// The answer.
-        answer: Vec<u8>,
+        reply: Vec<u8>,
     },
     /// Refuse it with this answer. The cause and the details are for the operator.
     Refuse {
         /// The cause.
         cause: Cause,
         /// The details.
-        why: String,
+        detail: String,
         /// The answer.
-        answer: Vec<u8>,
+        reply: Vec<u8>,
     },
     /// End its connection.
     Close(Rejection),
@@ -144,14 +148,14 @@ pub struct GrantedChannel {
     /// All that the client has there beside the subscription.
     pub grant: Grant,
     /// Whether it wants the last publication before it came.
-    pub last: bool,
+    pub wants_last_publication: bool,
     /// Whether its application has signed that it may have the channel. Then no backend is asked.
     pub is_signed: bool,
 }
 
 /// A publication of a client.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Utterance {
+pub struct ClientPublication {
     /// The channel.
     pub channel: Channel,
     /// The payload, in JSON.

@@ -6,17 +6,18 @@ use std::net::IpAddr;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 
-use super::door::{RefusedRequest, text};
+use super::frontend::{RefusedRequest, header_str};
 use super::refusals::Cause;
 use super::rules::Origins;
-use crate::config::web_origin::serialized;
+use crate::config::web_origin::normalize;
 
 /// Ends of names that no site in the internet has.
-const PRIVATE: [&str; 6] = [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
+const PRIVATE_SUFFIXES: [&str; 6] =
+    [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
 
 /// The names by which clients may reach a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Hosts {
+pub enum AllowedHosts {
     /// All.
     #[default]
     Any,
@@ -26,25 +27,25 @@ pub enum Hosts {
     Private,
 }
 
-impl Hosts {
+impl AllowedHosts {
     /// Refuses a request that names another host, unless `origins` list its pages. Browsers always name one.
     pub(super) fn check(
         self,
         origins: &Origins,
         headers: &HeaderMap,
     ) -> Result<(), RefusedRequest> {
-        let host = text(headers, header::HOST);
-        if host.is_empty() || self.has(host) || is_listed(origins, host) {
+        let host = header_str(headers, header::HOST);
+        if host.is_empty() || self.allows(host) || is_listed(origins, host) {
             return Ok(());
         }
-        let text = format!(
+        let message = format!(
             "in development mode, everybody can be every user, so clients may not reach this node as {host:?}: use \
              its IP address, or list the origin of that host in `client.allowed_origins`"
         );
-        Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, text))
+        Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, message))
     }
 
-    fn has(self, host: &str) -> bool {
+    fn allows(self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else { return self == Self::Any };
         let name =
             authority.host().trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
@@ -55,7 +56,7 @@ impl Hosts {
             Self::Private => {
                 address.is_some()
                     || !name.contains('.')
-                    || PRIVATE.iter().any(|end| name.ends_with(end))
+                    || PRIVATE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
             }
         }
     }
@@ -71,13 +72,14 @@ pub(super) fn is_loopback(name: &str) -> bool {
 
 /// Whether the pages of this host may connect.
 fn is_listed(origins: &Origins, host: &str) -> bool {
-    let pages = ["http", "https"].map(|scheme| serialized(&format!("{scheme}://{host}")));
+    let candidates = ["http", "https"].map(|scheme| normalize(&format!("{scheme}://{host}")));
     match origins {
         Origins::Any => true,
         Origins::SameHost => false,
-        Origins::Listed(listed) => {
-            pages.iter().flatten().any(|page| listed.iter().any(|pattern| pattern.is_like(page)))
-        }
+        Origins::Listed(listed) => candidates
+            .iter()
+            .flatten()
+            .any(|origin| listed.iter().any(|pattern| pattern.matches(origin))),
     }
 }
 
@@ -86,28 +88,37 @@ mod tests {
     use super::*;
     use crate::config::web_origin::OriginPattern;
 
-    fn may(hosts: Hosts, origins: &Origins, host: &str) -> bool {
+    fn is_allowed(hosts: AllowedHosts, origins: &Origins, host: &str) -> bool {
         let headers = [(header::HOST, host.parse().expect("a header value"))];
         hosts.check(origins, &headers.into_iter().collect()).is_ok()
     }
 
     #[test]
-    fn names_of_other_sites_dont_lead_here() {
+    fn public_host_names_are_refused() {
         let same = &Origins::SameHost;
         for host in ["localhost:8000", "LOCALHOST.", "app.localhost", "127.0.0.1", "[::1]:8000"] {
-            assert!(may(Hosts::Loopback, same, host) && may(Hosts::Private, same, host), "{host}");
+            assert!(
+                is_allowed(AllowedHosts::Loopback, same, host)
+                    && is_allowed(AllowedHosts::Private, same, host),
+                "{host}"
+            );
         }
         for host in
             ["10.0.0.7:8000", "[fd00::1]", "orbweb:8000", "dev.local", "a.svc.cluster.local"]
         {
-            assert!(!may(Hosts::Loopback, same, host) && may(Hosts::Private, same, host), "{host}");
+            assert!(
+                !is_allowed(AllowedHosts::Loopback, same, host)
+                    && is_allowed(AllowedHosts::Private, same, host),
+                "{host}"
+            );
         }
         for host in ["evil.org", "127.0.0.1.evil.org:8000", "localhost.evil.org", "evil.org:x"] {
             assert!(
-                !may(Hosts::Loopback, same, host) && !may(Hosts::Private, same, host),
+                !is_allowed(AllowedHosts::Loopback, same, host)
+                    && !is_allowed(AllowedHosts::Private, same, host),
                 "{host}"
             );
-            assert!(may(Hosts::Any, same, host), "{host}");
+            assert!(is_allowed(AllowedHosts::Any, same, host), "{host}");
         }
     }
 
@@ -115,8 +126,8 @@ mod tests {
     fn the_operator_may_list_a_host() {
         let pattern = OriginPattern::parse("https://*.tunnel.org").expect("it can match");
         let listed = &Origins::Listed(vec![pattern]);
-        assert!(may(Hosts::Loopback, listed, "a.tunnel.org"));
-        assert!(!may(Hosts::Loopback, listed, "a.tunnel.org.evil.org"));
-        assert!(may(Hosts::Loopback, &Origins::Any, "a.org"));
+        assert!(is_allowed(AllowedHosts::Loopback, listed, "a.tunnel.org"));
+        assert!(!is_allowed(AllowedHosts::Loopback, listed, "a.tunnel.org.evil.org"));
+        assert!(is_allowed(AllowedHosts::Loopback, &Origins::Any, "a.org"));
     }
 }

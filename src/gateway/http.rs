@@ -1,6 +1,6 @@
-//! Accepts streams and speaks HTTP/1 on them, with the caller's routes. Through an [`Exit`], a route takes the
+//! Accepts streams and speaks HTTP/1 on them, with the caller's routes. Through an [`Hijack`], a route takes the
 //! stream over for something else. A stream for which there is no room gets an answer that says so. Each
-//! listener has an [`Entrance`] with places of its own, so that a crowd at one keeps nobody from the other.
+//! listener has an [`HttpServer`] with places of its own, so that a crowd at one keeps nobody from the other.
 use std::convert::Infallible;
 use std::fs::File;
 use std::io;
@@ -21,45 +21,45 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::body::Ending;
-use super::exit::Exit;
-use super::farewell::farewell;
-use super::guests::{Guest, GuestPhase, Guests};
-use super::heads::{HEAD_BYTES_MAX, Heads};
-use super::places::ConnectionPlaces;
+use super::body::NotifyOnEnd;
+use super::hijack::Hijack;
+use super::http_connections::{HttpConnection, HttpConnections, HttpPhase};
+use super::overload::reject_overloaded;
+use super::permits::ConnectionPermits;
 use super::proxies::client_address;
 use super::refusals::Cause;
+use super::request_head::{HEAD_BYTES_MAX, HeadLimiter};
 use super::socket::Listener;
-use super::socket::tls::Noted;
+use super::socket::tls::TlsErrorCell;
 use super::stats::GatewayStats;
 use crate::config::network::Network;
-use crate::memory::Memory;
+use crate::memory::MemoryBudget;
 use crate::tasks;
 
 /// How long a client may take to send the head of its first request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stream may take to send its first request after the entrance has closed. The request is on its way
 /// then, because callers connect when they have one.
-const LAST_TIMEOUT: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// Pause after a failed accept. Trying again at once would only take processor time from the connections that
 /// could close some files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The state that all streams of a listener share.
 #[derive(Debug)]
-pub(super) struct Entrance {
+pub(super) struct HttpServer {
     routes: ArcSwap<Router>,
     stats: Arc<GatewayStats>,
     /// The streams that speak HTTP.
-    guests: Arc<Guests>,
+    connections: Arc<HttpConnections>,
     /// Proxies that are trusted to name a client's address.
     proxies: ArcSwap<Vec<Network>>,
     /// Places for streams that are turned away.
-    farewells: ConnectionPlaces,
+    rejection_permits: ConnectionPermits,
     /// How long a stream is kept for its next request.
     keep_alive: Duration,
     /// Counts long heads of requests.
-    memory: Memory,
+    memory: MemoryBudget,
     stop: CancellationToken,
 }
 
@@ -69,63 +69,67 @@ pub(super) struct Entrance {
 pub struct ClientAddress(pub IpAddr);
 
 /// Accepts streams until the entrance is closed. Requests that have begun still get their answers.
-pub(super) async fn serve<L: Listener>(mut listener: L, entrance: Arc<Entrance>) {
-    let mut spare = spare_file();
+pub(super) async fn serve<L: Listener>(mut listener: L, server: Arc<HttpServer>) {
+    let mut reserved = reserve_fd();
     loop {
         let accepted = tokio::select! {
             // Callers believe that they are connected as soon as they wait here.
             biased;
             accepted = listener.accept() => accepted,
-            () = entrance.stop.cancelled() => return,
+            () = server.stop.cancelled() => return,
         };
         match accepted {
-            Ok((io, from)) => match entrance.guests.admit(from.ip()).await {
-                Some(guest) => {
-                    let noted = L::noted(&io);
-                    tasks::single(speak((io, noted), (from.ip(), guest), entrance.clone()));
+            Ok((io, from)) => match server.connections.admit(from.ip()).await {
+                Some(tracked) => {
+                    let tls_error = L::tls_error(&io);
+                    tasks::spawn_isolated(serve_connection(
+                        (io, tls_error),
+                        (from.ip(), tracked),
+                        server.clone(),
+                    ));
                 }
-                None => entrance.turn_away(io, false),
+                None => server.reject(io, false),
             },
-            Err(error) if is_of_one_client(&error) => {}
+            Err(error) if is_connection_error(&error) => {}
             Err(error) => {
-                entrance.note_failure(&error);
+                server.record_accept_error(&error);
                 // This frees a file, so that the gateway can accept the next client and tell it.
-                drop(spare.take());
-                match timeout(ACCEPT_PAUSE, listener.accept()).await {
-                    Ok(Ok((io, _))) => farewell(io, false).await,
-                    _ => tokio::time::sleep(ACCEPT_PAUSE).await,
+                drop(reserved.take());
+                match timeout(ACCEPT_BACKOFF, listener.accept()).await {
+                    Ok(Ok((io, _))) => reject_overloaded(io, false).await,
+                    _ => tokio::time::sleep(ACCEPT_BACKOFF).await,
                 }
-                spare = spare_file();
+                reserved = reserve_fd();
             }
         }
     }
 }
 
 /// A file that the gateway can close when no others are left.
-fn spare_file() -> Option<File> {
+fn reserve_fd() -> Option<File> {
     File::open("/dev/null").ok()
 }
 
 /// Whether accepting failed because the client is gone already.
-fn is_of_one_client(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, InvalidInput, NotConnected};
     [ConnectionAborted, ConnectionReset, InvalidInput, NotConnected].contains(&error.kind())
 }
 
-impl Entrance {
+impl HttpServer {
     /// An entrance without routes, with so many places for streams and for those that are turned away.
     pub(super) fn new(
-        (places, farewells): (usize, usize),
+        (connections_max, rejections_max): (usize, usize),
         keep_alive: Duration,
         stats: Arc<GatewayStats>,
-        memory: Memory,
+        memory: MemoryBudget,
     ) -> Self {
         Self {
             routes: ArcSwap::default(),
             stats,
-            guests: Guests::new(places),
+            connections: HttpConnections::new(connections_max),
             proxies: ArcSwap::default(),
-            farewells: ConnectionPlaces::new(farewells),
+            rejection_permits: ConnectionPermits::new(rejections_max),
             keep_alive,
             memory,
             stop: CancellationToken::new(),
@@ -138,8 +142,8 @@ impl Entrance {
     }
 
     /// Whether streams are there that haven't asked anything yet.
-    pub(super) fn has_fresh(&self) -> bool {
-        self.guests.has_fresh()
+    pub(super) fn has_new_connections(&self) -> bool {
+        self.connections.has_new_connections()
     }
 
     /// Answers by other routes from the next request on.
@@ -154,58 +158,58 @@ impl Entrance {
 
     /// How long a new stream is kept for its next request. When places are scarce, that is a short time, so
     /// that idle streams keep nobody out.
-    fn patience(&self) -> Duration {
-        match self.guests.places().are_scarce() {
+    fn idle_timeout(&self) -> Duration {
+        match self.connections.permits().are_scarce() {
             true => self.keep_alive.min(HEADER_TIMEOUT),
             false => self.keep_alive,
         }
     }
 
     /// `asked`: the head of its request is read already.
-    fn turn_away(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, asked: bool) {
+    fn reject(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, request_read: bool) {
         self.stats.handshakes_refused.add(1);
-        self.stats.refusals.note(Cause::Requests, || {
+        self.stats.refusals.record(Cause::Requests, || {
             format!(
                 "{} HTTP requests are open, which is all that there is room for",
-                self.guests.places().max()
+                self.connections.permits().max()
             )
         });
-        if let Some(place) = self.farewells.take() {
-            tasks::single(async move {
-                farewell(io, asked).await;
-                drop(place);
+        if let Some(permit) = self.rejection_permits.try_acquire() {
+            tasks::spawn_isolated(async move {
+                reject_overloaded(io, request_read).await;
+                drop(permit);
             });
         }
     }
 
-    fn note_failure(&self, error: &io::Error) {
+    fn record_accept_error(&self, error: &io::Error) {
         self.stats.handshakes_refused.add(1);
-        let no_files = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error).map(Some);
-        match no_files.contains(&error.raw_os_error()) {
-            true => self.stats.refusals.note(Cause::Files, || {
+        let fd_exhausted = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error).map(Some);
+        match fd_exhausted.contains(&error.raw_os_error()) {
+            true => self.stats.refusals.record(Cause::Files, || {
                 format!(
                     "{error}: raise the limit of open files, such as LimitNOFILE of the service"
                 )
             }),
-            false => self.stats.refusals.note(Cause::Accept, || error.to_string()),
+            false => self.stats.refusals.record(Cause::Accept, || error.to_string()),
         }
     }
 
     /// Notes a request that HTTP itself has refused.
-    fn note_unread(&self, error: &hyper::Error) {
-        let no_memory = |source: &io::Error| source.kind() == io::ErrorKind::OutOfMemory;
+    fn record_parse_error(&self, error: &hyper::Error) {
+        let is_out_of_memory = |source: &io::Error| source.kind() == io::ErrorKind::OutOfMemory;
         let source = std::error::Error::source(error).and_then(|it| it.downcast_ref());
         let refusals = &self.stats.refusals;
         if error.is_parse_too_large() {
-            refusals.note(Cause::Head, || {
+            refusals.record(Cause::Head, || {
                 format!(
                     "{error}: the first line and the headers may have {} KiB together, the address 64 KiB, and \
                     there may be 100 headers",
                     HEAD_BYTES_MAX / 1024
                 )
             });
-        } else if source.is_some_and(no_memory) {
-            refusals.note(Cause::Memory, || "the headers of a request are long".to_owned());
+        } else if source.is_some_and(is_out_of_memory) {
+            refusals.record(Cause::Memory, || "the headers of a request are long".to_owned());
         } else {
             return;
         }
@@ -213,105 +217,108 @@ impl Entrance {
     }
 }
 
-async fn speak<Io>(
-    (io, noted): (Io, Noted),
-    (from, guest): (IpAddr, Guest),
-    entrance: Arc<Entrance>,
+async fn serve_connection<Io>(
+    (io, tls_error): (Io, TlsErrorCell),
+    (from, tracked): (IpAddr, HttpConnection),
+    server: Arc<HttpServer>,
 ) where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let asked = CancellationToken::new();
-    let (exit, mut left) = Exit::new();
-    let guest = Arc::new(guest);
-    let (first, caller, answering) = (asked.clone(), guest.clone(), entrance.clone());
+    let first_request = CancellationToken::new();
+    let (hijack, mut handoff) = Hijack::new();
+    let tracked = Arc::new(tracked);
+    let (on_first_request, service_connection, service_server) =
+        (first_request.clone(), tracked.clone(), server.clone());
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-        first.cancel();
-        let client = client_address(from, request.headers(), &answering.proxies.load());
-        caller.count_for(client);
+        on_first_request.cancel();
+        let client = client_address(from, request.headers(), &service_server.proxies.load());
+        service_connection.set_client_address(client);
         request.extensions_mut().insert(ClientAddress(client));
-        request.extensions_mut().insert(exit.clone());
-        answer(&caller, Router::clone(&answering.routes.load()), request)
+        request.extensions_mut().insert(hijack.clone());
+        handle_request(&service_connection, Router::clone(&service_server.routes.load()), request)
     });
-    let io = Heads::new(io, guest.stream().clone(), entrance.memory.clone());
+    let io = HeadLimiter::new(io, tracked.state().clone(), server.memory.clone());
     let mut connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(entrance.patience())
+        .header_read_timeout(server.idle_timeout())
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(io), service);
-    let mut silent = std::pin::pin!(async {
-        if timeout(HEADER_TIMEOUT, asked.cancelled()).await.is_ok() {
+    let mut first_request_timeout = std::pin::pin!(async {
+        if timeout(HEADER_TIMEOUT, first_request.cancelled()).await.is_ok() {
             std::future::pending::<()>().await;
         }
     });
-    let mut closed = std::pin::pin!(async {
-        entrance.stop.cancelled().await;
+    let mut shutdown = std::pin::pin!(async {
+        server.stop.cancelled().await;
         // A stream that asked something before may end now.
-        let _heard = timeout(LAST_TIMEOUT, asked.cancelled()).await;
+        let _received = timeout(SHUTDOWN_GRACE, first_request.cancelled()).await;
     });
-    let mut leaving = false;
-    let ended = loop {
+    let mut shutting_down = false;
+    let result = loop {
         tokio::select! {
-            ended = &mut connection => break ended,
-            Ok(left) = &mut left => {
+            result = &mut connection => break result,
+            Ok(handoff) = &mut handoff => {
                 let parts = connection.into_parts();
-                return left.go_on(parts.io.into_inner().into_inner(), parts.read_buf).await;
+                return handoff.complete(parts.io.into_inner().into_inner(), parts.read_buf).await;
             }
-            () = silent.as_mut() => break Ok(()),
-            () = guest.asked_to_leave() => match guest.stream().phase() {
-                GuestPhase::Idle => {
-                    guest.stream().turn(GuestPhase::Leaving);
+            () = first_request_timeout.as_mut() => break Ok(()),
+            () = tracked.evicted() => match tracked.state().phase() {
+                HttpPhase::Idle => {
+                    tracked.state().set_phase(HttpPhase::Closing);
                     std::pin::Pin::new(&mut connection).graceful_shutdown();
                 }
-                GuestPhase::Asking => {
+                HttpPhase::ReadingRequest => {
                     let io = connection.into_parts().io.into_inner().into_inner();
-                    return entrance.turn_away(io, true);
+                    return server.reject(io, true);
                 }
                 // It has got the rest of the request meanwhile.
-                GuestPhase::Working => {}
-                GuestPhase::Fresh | GuestPhase::Answering | GuestPhase::Leaving => break Ok(()),
+                HttpPhase::Processing => {}
+                HttpPhase::New | HttpPhase::WritingResponse | HttpPhase::Closing => break Ok(()),
             },
-            () = closed.as_mut(), if !leaving => {
-                leaving = true;
+            () = shutdown.as_mut(), if !shutting_down => {
+                shutting_down = true;
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
         }
     };
     drop(connection);
-    drop(guest);
-    if let Some(mistake) = noted.get() {
-        entrance.stats.handshakes_refused.add(1);
-        entrance.stats.refusals.note(Cause::Tls, || mistake.to_string());
+    drop(tracked);
+    if let Some(error) = tls_error.get() {
+        server.stats.handshakes_refused.add(1);
+        server.stats.refusals.record(Cause::Tls, || error.to_string());
     }
-    if let Err(error) = ended {
-        entrance.note_unread(&error);
+    if let Err(error) = result {
+        server.record_parse_error(&error);
         tracing::debug!(%from, %error, "http.failed");
     }
 }
 
 /// Answers a request by these routes. Meanwhile, others see for whom its stream waits.
-fn answer(
-    guest: &Guest,
+fn handle_request(
+    tracked: &HttpConnection,
     routes: Router,
     request: hyper::Request<Incoming>,
 ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
-    let stream = guest.stream().clone();
-    let (whole, read) = (stream.clone(), stream.clone());
-    let is_whole = request.body().is_end_stream();
-    stream.turn(if is_whole { GuestPhase::Working } else { GuestPhase::Asking });
+    let state = tracked.state().clone();
+    let (on_request_end, on_response_end) = (state.clone(), state.clone());
+    let is_complete = request.body().is_end_stream();
+    state.set_phase(if is_complete { HttpPhase::Processing } else { HttpPhase::ReadingRequest });
     let request = request.map(|body| {
-        Ending::new(body, move || {
-            if whole.phase() == GuestPhase::Asking {
-                whole.turn(GuestPhase::Working);
+        NotifyOnEnd::new(body, move || {
+            if on_request_end.phase() == HttpPhase::ReadingRequest {
+                on_request_end.set_phase(HttpPhase::Processing);
             }
         })
     });
-    let answer = TowerToHyperService::new(routes).call(request);
+    let response = TowerToHyperService::new(routes).call(request);
     async move {
-        let answer = answer.await?;
+        let response = response.await?;
         // An answer of unknown length goes on as long as the node has something to tell.
-        if answer.body().size_hint().exact().is_some() {
-            stream.turn(GuestPhase::Answering);
+        if response.body().size_hint().exact().is_some() {
+            state.set_phase(HttpPhase::WritingResponse);
         }
-        Ok(answer.map(|body| Body::new(Ending::new(body, move || read.turn(GuestPhase::Idle)))))
+        Ok(response.map(|body| {
+            Body::new(NotifyOnEnd::new(body, move || on_response_end.set_phase(HttpPhase::Idle)))
+        }))
     }
 }

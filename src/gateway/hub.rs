@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 
 /// Channels with fewer subscribers are searched one by one: that is faster than an index, and smaller.
-const INDEX_FROM: usize = 32;
+const INDEX_THRESHOLD: usize = 32;
 
 /// Subscribers by channel. `K` names a subscriber, `V` is what a delivery must know of it.
 #[derive(Debug)]
@@ -54,15 +54,15 @@ impl<C: Eq + Hash, K: Copy + Eq + Hash, V> Hub<C, K, V> {
 
 impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
     fn insert(&mut self, key: K, value: V) -> Option<V> {
-        if let Some(at) = self.find(key) {
-            return Some(std::mem::replace(&mut self.list[at].1, value));
+        if let Some(position) = self.find(key) {
+            return Some(std::mem::replace(&mut self.list[position].1, value));
         }
         self.list.push((key, value));
         match &mut self.index {
             Some(index) => {
                 index.0.insert(key, self.list.len() - 1);
             }
-            None if self.list.len() >= INDEX_FROM => {
+            None if self.list.len() >= INDEX_THRESHOLD => {
                 let index = self.list.iter().enumerate().map(|(n, e)| (e.0, n)).collect();
                 self.index = Some(Box::new(SubscriberIndex(index)));
             }
@@ -79,16 +79,16 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
     }
 
     fn remove(&mut self, key: K) -> Option<V> {
-        let at = self.find(key)?;
-        let (_, value) = self.list.swap_remove(at);
+        let position = self.find(key)?;
+        let (_, value) = self.list.swap_remove(position);
         if let Some(index) = &mut self.index {
             index.0.remove(&key);
-            if let Some(moved) = self.list.get(at) {
-                index.0.insert(moved.0, at);
+            if let Some(moved) = self.list.get(position) {
+                index.0.insert(moved.0, position);
             }
         }
         // Half of the threshold, so that a channel at the threshold doesn't build its index again and again.
-        if self.list.len() < INDEX_FROM / 2 {
+        if self.list.len() < INDEX_THRESHOLD / 2 {
             self.index = None;
         }
         if self.list.len() < self.list.capacity() / 4 {
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_channels_leave_nothing() {
+    fn empty_channels_are_removed() {
         let mut hub = Hub::default();
         assert_eq!(hub.subscribe("a", 1, 'x'), None);
         assert_eq!(hub.subscribe("a", 1, 'y'), Some('x'));
@@ -120,21 +120,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_a_plain_map_would(steps in prop::collection::vec((any::<bool>(), 0..3u8, 0..90u32), 0..900)) {
+        fn the_hub_behaves_like_a_map(steps in prop::collection::vec((any::<bool>(), 0..3u8, 0..90u32), 0..900)) {
             let mut hub = Hub::default();
-            let mut plain: BTreeMap<(u8, u32), usize> = BTreeMap::new();
+            let mut model: BTreeMap<(u8, u32), usize> = BTreeMap::new();
             for (n, (add, channel, key)) in steps.into_iter().enumerate() {
                 if add {
-                    prop_assert_eq!(hub.subscribe(channel, key, n), plain.insert((channel, key), n));
+                    prop_assert_eq!(hub.subscribe(channel, key, n), model.insert((channel, key), n));
                 } else {
-                    prop_assert_eq!(hub.unsubscribe(&channel, key), plain.remove(&(channel, key)));
+                    prop_assert_eq!(hub.unsubscribe(&channel, key), model.remove(&(channel, key)));
                 }
             }
             for channel in 0..3u8 {
-                let mut held = hub.subscribers(&channel).to_vec();
-                held.sort_unstable();
-                let wanted: Vec<_> = plain.range((channel, 0)..=(channel, u32::MAX)).map(|(k, v)| (k.1, *v)).collect();
-                prop_assert_eq!(held, wanted);
+                let mut actual = hub.subscribers(&channel).to_vec();
+                actual.sort_unstable();
+                let expected: Vec<_> = model.range((channel, 0)..=(channel, u32::MAX)).map(|(k, v)| (k.1, *v)).collect();
+                prop_assert_eq!(actual, expected);
             }
         }
     }

@@ -2,18 +2,18 @@
 //! connections of a user or address, and the commands and publications a second of a user, address or
 //! namespace. Each node counts only what comes to itself.
 //!
-//! Each connection has an [`Allowance`]. The handshake makes it ([`Meters::arrive`]), and the connection's
+//! Each connection has an [`ConnectionQuota`]. The handshake makes it ([`QuotaTracker::admit`]), and the connection's
 //! session keeps it until it ends. The gateway asks it three times:
 //!
-//! - [`Allowance::sign_in`] when a connect command has named the user. If the user has too many connections,
+//! - [`ConnectionQuota::sign_in`] when a connect command has named the user. If the user has too many connections,
 //!   this one is closed with 3504, after which SDKs stay away. If the user connects too often, it is closed
 //!   with 3013, after which they come back later.
-//! - [`Allowance::command`] for each command, beside the connection's own bucket. If it is [`Over`], the
+//! - [`ConnectionQuota::count_command`] for each command, beside the connection's own bucket. If it is [`LimitExceeded`], the
 //!   connection is closed with 3013.
-//! - [`Allowance::request`] before a command is carried out. It counts publications, and requests that
-//!   concern a namespace. If it is [`Over`], the answer is error 111, after which SDKs may try again.
+//! - [`ConnectionQuota::count_request`] before a command is carried out. It counts publications, and requests that
+//!   concern a namespace. If it is [`LimitExceeded`], the answer is error 111, after which SDKs may try again.
 //!
-//! An [`Over`] is counted and logged before it is returned. Its text is for the client.
+//! An [`LimitExceeded`] is counted and logged before it is returned. Its text is for the client.
 use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -30,14 +30,14 @@ use crate::protocol::channel::Channel;
 use crate::protocol::client::command::Method;
 use crate::tasks::lock;
 
+mod exceeded;
 mod namespaces;
-mod over;
 mod rate;
 
-use namespaces::Namespaces;
-pub use over::Over;
-use over::{What, Whose};
-use rate::{Rate, Rates};
+pub use exceeded::LimitExceeded;
+use exceeded::{LimitKind, LimitScope};
+use namespaces::NamespaceLimits;
+use rate::{RateLimiter, TrafficLimiters};
 
 /// With fewer meters, the gateway doesn't look for idle ones.
 const SWEEP_LEN_MIN: usize = 1024;
@@ -55,37 +55,37 @@ pub struct Quotas {
 
 /// Counts what each user and address sends to this node, and what each namespace gets.
 #[derive(Debug)]
-pub struct Meters {
-    limits: ArcSwap<PresentLimits>,
+pub struct QuotaTracker {
+    limits: ArcSwap<ActiveLimits>,
     started: Instant,
-    connects: Rate,
+    connects: RateLimiter,
     refusals: Arc<Refusals>,
-    people: Mutex<People>,
+    subjects: Mutex<UsageTable>,
 }
 
 /// The limits that hold now.
 #[derive(Debug)]
-struct PresentLimits {
+struct ActiveLimits {
     quotas: Quotas,
-    namespaces: Namespaces,
+    namespaces: NamespaceLimits,
 }
 
 /// The meters of users and addresses. There are no more than there were connections in the last seconds, and
 /// as many again that are idle.
 #[derive(Debug, Default)]
-struct People {
-    meters: HashMap<Subject, Arc<SubjectMeter>>,
+struct UsageTable {
+    entries: HashMap<Subject, Arc<Usage>>,
     sweep_len: usize,
 }
 
 /// Counts the connections of one user or address, and what they send. It outlives them until its rates have
 /// recovered: otherwise, connecting again would reset them.
 #[derive(Debug)]
-struct SubjectMeter {
+struct Usage {
     subject: Subject,
     connections: AtomicU32,
-    connects: Rate,
-    flow: Rates,
+    connects: RateLimiter,
+    rates: TrafficLimiters,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -98,25 +98,25 @@ enum Subject {
 
 /// The limits of one connection, by its address and its user; see the module. Empty if nothing is limited.
 #[derive(Debug, Default)]
-pub struct Allowance(Option<Box<Seats>>);
+pub struct ConnectionQuota(Option<Box<UsageHandles>>);
 
 #[derive(Debug)]
-struct Seats {
-    meters: Arc<Meters>,
-    address: Option<Arc<SubjectMeter>>,
-    user: Option<Arc<SubjectMeter>>,
-    app: Option<Arc<SubjectMeter>>,
+struct UsageHandles {
+    tracker: Arc<QuotaTracker>,
+    address: Option<Arc<Usage>>,
+    user: Option<Arc<Usage>>,
+    app: Option<Arc<Usage>>,
 }
 
-impl Meters {
+impl QuotaTracker {
     pub(super) fn new(quotas: Quotas, channels: &Channels, refusals: Arc<Refusals>) -> Self {
-        let limits = PresentLimits { quotas, namespaces: Namespaces::new(channels) };
+        let limits = ActiveLimits { quotas, namespaces: NamespaceLimits::new(channels) };
         Self {
             limits: ArcSwap::from_pointee(limits),
             started: Instant::now(),
-            connects: Rate::default(),
+            connects: RateLimiter::default(),
             refusals,
-            people: Mutex::default(),
+            subjects: Mutex::default(),
         }
     }
 
@@ -124,26 +124,27 @@ impl Meters {
     /// when nothing was limited isn't counted.
     pub(super) fn set_limits(&self, quotas: Quotas, channels: &Channels) {
         self.limits
-            .store(Arc::new(PresentLimits { quotas, namespaces: Namespaces::new(channels) }));
+            .store(Arc::new(ActiveLimits { quotas, namespaces: NamespaceLimits::new(channels) }));
     }
 
     /// Lets a connection in from an address.
-    pub fn arrive(self: &Arc<Self>, from: IpAddr) -> Result<Allowance, Over> {
+    pub fn admit(self: &Arc<Self>, from: IpAddr) -> Result<ConnectionQuota, LimitExceeded> {
         let limits = self.limits.load();
         let Quotas { user, address, connects_per_second: max } = &limits.quotas;
-        if !self.connects.take(self.now(), *max) {
-            let over = Over { whose: Whose::Node, what: What::Connects, max: *max };
-            return Err(self.refuse(over, &"all clients"));
+        if !self.connects.try_acquire(self.now(), *max) {
+            let exceeded =
+                LimitExceeded { scope: LimitScope::Node, kind: LimitKind::Connects, max: *max };
+            return Err(self.refuse(exceeded, &"all clients"));
         }
-        if !user.limits() && !address.limits() && !limits.namespaces.limit() {
-            return Ok(Allowance::default());
+        if !user.has_limits() && !address.has_limits() && !limits.namespaces.has_limits() {
+            return Ok(ConnectionQuota::default());
         }
-        let address = match address.limits() {
-            true => Some(self.enter(Subject::Address(network(from)), address)?),
+        let address = match address.has_limits() {
+            true => Some(self.acquire(Subject::Address(client_network(from)), address)?),
             false => None,
         };
-        Ok(Allowance(Some(Box::new(Seats {
-            meters: self.clone(),
+        Ok(ConnectionQuota(Some(Box::new(UsageHandles {
+            tracker: self.clone(),
             address,
             user: None,
             app: None,
@@ -151,71 +152,77 @@ impl Meters {
     }
 
     /// Counts a connection as one of an app that may have `connections_max`; 0 = no limit.
-    pub(super) fn enter_app(
+    pub(super) fn acquire_for_app(
         self: &Arc<Self>,
-        allowance: &mut Allowance,
+        allowance: &mut ConnectionQuota,
         app: &str,
         connections_max: u32,
-    ) -> Result<(), Over> {
+    ) -> Result<(), LimitExceeded> {
         if connections_max > 0 {
             let quota = Quota { connections_max, ..Quota::default() };
-            let meter = self.enter(Subject::App(app.into()), &quota)?;
-            let none =
-                || Box::new(Seats { meters: self.clone(), address: None, user: None, app: None });
-            allowance.0.get_or_insert_with(none).app = Some(meter);
+            let usage = self.acquire(Subject::App(app.into()), &quota)?;
+            let empty = || {
+                Box::new(UsageHandles {
+                    tracker: self.clone(),
+                    address: None,
+                    user: None,
+                    app: None,
+                })
+            };
+            allowance.0.get_or_insert_with(empty).app = Some(usage);
         }
         Ok(())
     }
 
     /// Counts a new connection of a user, address or app.
-    fn enter(&self, subject: Subject, quota: &Quota) -> Result<Arc<SubjectMeter>, Over> {
+    fn acquire(&self, subject: Subject, quota: &Quota) -> Result<Arc<Usage>, LimitExceeded> {
         let now = self.now();
-        let meter = lock(&self.people).meter(subject, now);
-        if !meter.connects.take(now, quota.connects_per_second) {
-            return Err(self.over(&meter, What::Connects, quota.connects_per_second));
+        let usage = lock(&self.subjects).get_or_insert(subject, now);
+        if !usage.connects.try_acquire(now, quota.connects_per_second) {
+            return Err(self.exceeded(&usage, LimitKind::Connects, quota.connects_per_second));
         }
         let max = Some(quota.connections_max).filter(|max| *max > 0);
-        let more = |count: u32| max.is_none_or(|max| count < max).then(|| count + 1);
-        match meter.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more) {
-            Ok(_) => Ok(meter),
-            Err(_) => Err(self.over(&meter, What::Connections, quota.connections_max)),
+        let increment = |count: u32| max.is_none_or(|max| count < max).then(|| count + 1);
+        match usage.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment) {
+            Ok(_) => Ok(usage),
+            Err(_) => Err(self.exceeded(&usage, LimitKind::Connections, quota.connections_max)),
         }
     }
 
     /// Counts the end of a connection.
-    fn leave(&self, meter: Arc<SubjectMeter>) {
-        meter.connections.fetch_sub(1, Ordering::Relaxed);
-        let subject = meter.subject.clone();
-        drop(meter);
-        lock(&self.people).forget(&subject, self.now());
+    fn release(&self, usage: Arc<Usage>) {
+        usage.connections.fetch_sub(1, Ordering::Relaxed);
+        let subject = usage.subject.clone();
+        drop(usage);
+        lock(&self.subjects).remove_if_idle(&subject, self.now());
     }
 
-    fn take_in_namespace(&self, channel: &str, publishes: bool) -> Result<(), Over> {
+    fn count_in_namespace(&self, channel: &str, is_publication: bool) -> Result<(), LimitExceeded> {
         let limits = self.limits.load();
-        if !limits.namespaces.limit() {
+        if !limits.namespaces.has_limits() {
             return Ok(());
         }
         // An invalid channel name is refused later, for that reason.
         let Ok(channel) = Channel::parse(channel) else { return Ok(()) };
-        let taken = limits.namespaces.take(&channel, publishes, self.now());
-        taken.map_err(|(table, what, max)| {
-            let over = Over { whose: Whose::Namespace, what, max };
-            self.refuse(over, &format_args!("[{table}]"))
+        let result = limits.namespaces.count(&channel, is_publication, self.now());
+        result.map_err(|(table, kind, max)| {
+            let exceeded = LimitExceeded { scope: LimitScope::Namespace, kind, max };
+            self.refuse(exceeded, &format_args!("[{table}]"))
         })
     }
 
-    fn over(&self, meter: &SubjectMeter, what: What, max: u32) -> Over {
-        let whose = match meter.subject {
-            Subject::User(_) => Whose::User,
-            Subject::Address(_) => Whose::Address,
-            Subject::App(_) => Whose::App,
+    fn exceeded(&self, usage: &Usage, kind: LimitKind, max: u32) -> LimitExceeded {
+        let scope = match usage.subject {
+            Subject::User(_) => LimitScope::User,
+            Subject::Address(_) => LimitScope::Address,
+            Subject::App(_) => LimitScope::App,
         };
-        self.refuse(Over { whose, what, max }, &meter.subject)
+        self.refuse(LimitExceeded { scope, kind, max }, &usage.subject)
     }
 
-    fn refuse(&self, over: Over, subject: &dyn fmt::Display) -> Over {
-        self.refusals.note(over.cause(), || format!("{subject}: {over}"));
-        over
+    fn refuse(&self, exceeded: LimitExceeded, subject: &dyn fmt::Display) -> LimitExceeded {
+        self.refusals.record(exceeded.cause(), || format!("{subject}: {exceeded}"));
+        exceeded
     }
 
     /// Nanoseconds since the start: 64 bits have room for centuries.
@@ -224,27 +231,27 @@ impl Meters {
     }
 }
 
-impl People {
-    fn meter(&mut self, subject: Subject, now: u64) -> Arc<SubjectMeter> {
-        if self.meters.len() >= self.sweep_len.max(SWEEP_LEN_MIN) {
-            self.meters.retain(|_, meter| !is_idle(meter, now));
-            self.sweep_len = 2 * self.meters.len();
-            self.meters.shrink_to(self.sweep_len);
+impl UsageTable {
+    fn get_or_insert(&mut self, subject: Subject, now: u64) -> Arc<Usage> {
+        if self.entries.len() >= self.sweep_len.max(SWEEP_LEN_MIN) {
+            self.entries.retain(|_, usage| !is_idle(usage, now));
+            self.sweep_len = 2 * self.entries.len();
+            self.entries.shrink_to(self.sweep_len);
         }
-        let meter = self.meters.entry(subject);
-        meter.or_insert_with_key(|subject| Arc::new(SubjectMeter::new(subject.clone()))).clone()
+        let usage = self.entries.entry(subject);
+        usage.or_insert_with_key(|subject| Arc::new(Usage::new(subject.clone()))).clone()
     }
 
-    fn forget(&mut self, subject: &Subject, now: u64) {
-        if self.meters.get(subject).is_some_and(|meter| is_idle(meter, now)) {
-            self.meters.remove(subject);
+    fn remove_if_idle(&mut self, subject: &Subject, now: u64) {
+        if self.entries.get(subject).is_some_and(|usage| is_idle(usage, now)) {
+            self.entries.remove(subject);
         }
     }
 }
 
 /// The address that counts for a client. In an IPv6 network, a client has as many addresses as it likes, so
 /// only the network counts.
-pub fn network(ip: IpAddr) -> IpAddr {
+pub fn client_network(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(v6) => {
             let [a, b, c, d, ..] = v6.segments();
@@ -255,15 +262,15 @@ pub fn network(ip: IpAddr) -> IpAddr {
 }
 
 /// Whether no connection uses the meter, and a new meter would allow no more than this one.
-fn is_idle(meter: &Arc<SubjectMeter>, now: u64) -> bool {
-    let rates = [&meter.connects, &meter.flow.commands, &meter.flow.publications];
-    Arc::strong_count(meter) == 1 && rates.iter().all(|rate| rate.is_rested(now))
+fn is_idle(usage: &Arc<Usage>, now: u64) -> bool {
+    let rates = [&usage.connects, &usage.rates.commands, &usage.rates.publications];
+    Arc::strong_count(usage) == 1 && rates.iter().all(|rate| rate.is_refilled(now))
 }
 
-impl SubjectMeter {
+impl Usage {
     fn new(subject: Subject) -> Self {
-        let (connects, flow) = (Rate::default(), Rates::default());
-        Self { subject, connections: AtomicU32::new(0), connects, flow }
+        let (connects, rates) = (RateLimiter::default(), TrafficLimiters::default());
+        Self { subject, connections: AtomicU32::new(0), connects, rates }
     }
 }
 
@@ -277,76 +284,80 @@ impl fmt::Display for Subject {
     }
 }
 
-impl Allowance {
+impl ConnectionQuota {
     /// Notes the client's user. Clients without a user id don't count as one user: they have only the limits
     /// of their address.
-    pub fn sign_in(&mut self, user: &Arc<str>) -> Result<(), Over> {
-        let Some(seats) = &mut self.0 else { return Ok(()) };
-        let quota = seats.meters.limits.load().quotas.user;
-        if quota.limits() && !user.is_empty() && seats.user.is_none() {
-            seats.user = Some(seats.meters.enter(Subject::User(user.clone()), &quota)?);
+    pub fn sign_in(&mut self, user: &Arc<str>) -> Result<(), LimitExceeded> {
+        let Some(handles) = &mut self.0 else { return Ok(()) };
+        let quota = handles.tracker.limits.load().quotas.user;
+        if quota.has_limits() && !user.is_empty() && handles.user.is_none() {
+            handles.user = Some(handles.tracker.acquire(Subject::User(user.clone()), &quota)?);
         }
         Ok(())
     }
 
     /// Counts a command.
-    pub fn command(&self) -> Result<(), Over> {
-        let Some(seats) = &self.0 else { return Ok(()) };
-        seats.take(What::Commands, |flow| &flow.commands, |quota| quota.commands_per_second)
+    pub fn count_command(&self) -> Result<(), LimitExceeded> {
+        let Some(handles) = &self.0 else { return Ok(()) };
+        handles.count(
+            LimitKind::Commands,
+            |rates| &rates.commands,
+            |quota| quota.commands_per_second,
+        )
     }
 
     /// Counts a publication, or another request that concerns a namespace.
-    pub fn request(&self, method: &Method<'_>) -> Result<(), Over> {
-        let Some(seats) = &self.0 else { return Ok(()) };
+    pub fn count_request(&self, method: &Method<'_>) -> Result<(), LimitExceeded> {
+        let Some(handles) = &self.0 else { return Ok(()) };
         let channel = match method {
-            Method::Publish(publish) => return self.publication(&publish.channel),
+            Method::Publish(publish) => return self.count_publication(&publish.channel),
             Method::Subscribe(subscribe) => &subscribe.channel,
             Method::Presence(presence) | Method::PresenceStats(presence) => &presence.channel,
             Method::History(history) => &history.channel,
             // The other commands leave a channel, or concern none.
             _ => return Ok(()),
         };
-        seats.meters.take_in_namespace(channel, false)
+        handles.tracker.count_in_namespace(channel, false)
     }
 
     /// Counts a publication.
-    pub fn publication(&self, channel: &str) -> Result<(), Over> {
-        let Some(seats) = &self.0 else { return Ok(()) };
+    pub fn count_publication(&self, channel: &str) -> Result<(), LimitExceeded> {
+        let Some(handles) = &self.0 else { return Ok(()) };
         let per_second = |quota: &Quota| quota.publications_per_second;
-        seats.take(What::Publications, |flow| &flow.publications, per_second)?;
-        seats.meters.take_in_namespace(channel, true)
+        handles.count(LimitKind::Publications, |rates| &rates.publications, per_second)?;
+        handles.tracker.count_in_namespace(channel, true)
     }
 
     /// Counts a subscription that a client asks for without a command of its own.
-    pub fn subscription(&self, channel: &str) -> Result<(), Over> {
-        let Some(seats) = &self.0 else { return Ok(()) };
-        seats.meters.take_in_namespace(channel, false)
+    pub fn count_subscription(&self, channel: &str) -> Result<(), LimitExceeded> {
+        let Some(handles) = &self.0 else { return Ok(()) };
+        handles.tracker.count_in_namespace(channel, false)
     }
 }
 
-impl Seats {
-    fn take(
+impl UsageHandles {
+    fn count(
         &self,
-        what: What,
-        rate: fn(&Rates) -> &Rate,
+        kind: LimitKind,
+        rate: fn(&TrafficLimiters) -> &RateLimiter,
         per_second: fn(&Quota) -> u32,
-    ) -> Result<(), Over> {
-        let Quotas { user, address, .. } = self.meters.limits.load().quotas;
-        for (meter, quota) in [(&self.address, &address), (&self.user, &user)] {
-            let (Some(meter), max) = (meter, per_second(quota)) else { continue };
-            if max > 0 && !rate(&meter.flow).take(self.meters.now(), max) {
-                return Err(self.meters.over(meter, what, max));
+    ) -> Result<(), LimitExceeded> {
+        let Quotas { user, address, .. } = self.tracker.limits.load().quotas;
+        for (usage, quota) in [(&self.address, &address), (&self.user, &user)] {
+            let (Some(usage), max) = (usage, per_second(quota)) else { continue };
+            if max > 0 && !rate(&usage.rates).try_acquire(self.tracker.now(), max) {
+                return Err(self.tracker.exceeded(usage, kind, max));
             }
         }
         Ok(())
     }
 }
 
-impl Drop for Seats {
+impl Drop for UsageHandles {
     fn drop(&mut self) {
-        for meter in [self.address.take(), self.user.take(), self.app.take()].into_iter().flatten()
+        for usage in [self.address.take(), self.user.take(), self.app.take()].into_iter().flatten()
         {
-            self.meters.leave(meter);
+            self.tracker.release(usage);
         }
     }
 }

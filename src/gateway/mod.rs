@@ -1,45 +1,45 @@
 //! Serves clients over WebSocket and HTTP: accepts them, applies the rules of the client protocol, asks the cores on
 //! their behalf, and writes deliveries straight to their sockets. The composition root starts it. It decides
 //! nothing about channels: the cores do.
-mod attendance;
+mod admission;
 pub mod backlog;
 mod body;
-mod bookmark;
 mod connection;
+mod deferred;
 mod deflate;
 pub mod dialect;
-mod door;
-mod exit;
-mod farewell;
-mod feeds;
-mod guests;
+mod emulation;
+mod frontend;
 mod handshake;
-mod heads;
+mod hijack;
 mod hosts;
 mod http;
+mod http_connections;
 mod hub;
-mod laggards;
-mod later;
+mod large_reads;
 mod limits;
-mod loads;
-mod moves;
-mod pages;
-mod places;
-mod post;
+mod origin;
+mod overload;
+mod pending_input;
+mod permits;
 mod proxies;
-mod reads;
+mod rebalance;
 mod refusals;
+mod request_head;
 mod rules;
 mod session;
 mod shard;
+mod shard_load;
+mod slow_consumers;
 pub mod socket;
+mod sse_cursor;
 mod stats;
+mod streaming;
+mod subscriber_list;
+mod timer_wheel;
 pub mod token;
-mod turnstile;
-mod unfinished;
 mod unsent;
 pub mod upgrade;
-mod wheel;
 mod wire;
 pub mod ws;
 
@@ -56,45 +56,45 @@ use tokio::sync::mpsc;
 use crate::config::network::Network;
 use crate::delivery::event::ShardId;
 use crate::linger;
-use crate::mailbox::{CoreSender, ShardReceiver, ShardSender};
+use crate::mailbox::{EngineSender, ShardReceiver, ShardSender};
 use crate::tasks;
 
-pub use attendance::{ATTENDEES_MAX, Attendance, Attendee};
+pub use admission::{AdmissionControl, AdmissionError, AdmissionPermit};
 pub use connection::{COMMANDS_BURST, COMMANDS_PER_SECOND};
+pub use emulation::{AckCallback, CommandForwarder, CommandSink, ForwardedCommands};
 pub use handshake::PATH;
-pub use heads::HEAD_BYTES_MAX;
-pub use hosts::Hosts;
+pub use hosts::AllowedHosts;
 pub use http::ClientAddress;
-pub use laggards::{LAGGARDS_MAX, Laggard, Search};
-pub use limits::{Allowance, Meters, Over, Quotas, network};
-pub use moves::Moves;
-pub use post::{Courier, Letterbox, PostedCommands, Receipt};
-pub use reads::ANSWER_BYTES_MAX;
-pub use refusals::{Cause, Incident, Line, Minute, Refusals, excerpt};
+pub use large_reads::UNREAD_REPLY_BYTES_MAX;
+pub use limits::{ConnectionQuota, LimitExceeded, QuotaTracker, Quotas, client_network};
+pub use rebalance::Rebalancer;
+pub use refusals::{Cause, Incident, LogThrottle, Refusals, ThrottledLine, excerpt};
+pub use request_head::HEAD_BYTES_MAX;
 pub use rules::{
-    CHANNELS_MAX, COMMAND_BYTES_MAX, ClientLiberties, GatewayConfig, HISTORY_BYTES_MAX,
-    HISTORY_MAX, Limits, Origins, REQUESTS_MAX, RulesError, Threading, Times,
+    CHANNELS_MAX, COMMAND_BYTES_MAX, ClientPermissions, ConnectionLimits, GatewayConfig,
+    GatewayConfigError, HISTORY_BYTES_MAX, HISTORY_MAX, Origins, REQUESTS_MAX, Threading, Timeouts,
 };
-pub use stats::{Count, GatewayStats};
-pub use turnstile::{Pass, TurnedAway, Turnstile};
+pub use slow_consumers::{SLOW_CONSUMERS_MAX, SlowConsumer, SlowConsumerSearch};
+pub use stats::{Counter, GatewayStats};
+pub use subscriber_list::{LISTED_SUBSCRIBERS_MAX, SubscriberInfo, SubscriberLister};
 
-use door::Door;
-use http::Entrance;
-use loads::Loads;
-use places::ConnectionPlaces;
-use rules::{FAREWELLS_MAX, http_places};
-use shard::{ACCEPT_QUEUE_LEN, Accepted, ShardOrder, ShardSeed};
+use frontend::Frontend;
+use http::HttpServer;
+use permits::ConnectionPermits;
+use rules::{REJECTIONS_MAX, http_connections_max};
+use shard::{ACCEPT_QUEUE_LEN, Accepted, ShardCommand, ShardParts};
+use shard_load::ShardLoads;
 use socket::{Listener, Transport};
 
 /// With more events waiting for the cores, the gateway lets no further client in. The cores handle this many
 /// in a tenth of a second.
-const CORE_WAITING_MAX: usize = 8192;
+const STATE_MACHINE_QUEUE_MAX: usize = 8192;
 
 /// The threads on which the shards of a gateway run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Threads {
     /// Each shard has a thread of its own.
-    Own,
+    Dedicated,
     /// The first shard runs on the calling thread, which must accept tasks that aren't `Send`. Each of the
     /// others has a thread of its own.
     FirstShared,
@@ -104,9 +104,9 @@ pub enum Threads {
 
 impl Threads {
     /// Whether a shard runs on the calling thread.
-    fn is_here(self, shard: u16) -> bool {
+    fn runs_locally(self, shard: u16) -> bool {
         match self {
-            Self::Own => false,
+            Self::Dedicated => false,
             Self::FirstShared => shard == 0,
             Self::Shared => true,
         }
@@ -118,7 +118,7 @@ impl Threads {
 pub enum StartError {
     /// The configuration contradicts itself.
     #[error(transparent)]
-    Config(#[from] RulesError),
+    Config(#[from] GatewayConfigError),
     /// A shard got no thread, or no runtime on it.
     #[error("a shard has no thread to run on: {0}")]
     Thread(#[from] std::io::Error),
@@ -136,14 +136,14 @@ pub struct Routes {
 /// A running gateway.
 #[derive(Debug)]
 pub struct Gateway<L: Listener> {
-    shards: Vec<mpsc::Sender<ShardOrder<L::Transport>>>,
+    shards: Vec<mpsc::Sender<ShardCommand<L::Transport>>>,
     stats: Arc<GatewayStats>,
-    door: Arc<Door<L>>,
-    moves: Arc<Moves>,
+    frontend: Arc<Frontend<L>>,
+    rebalancer: Arc<Rebalancer>,
     /// The entrance for clients, and the one for backends and operators if they have one of their own.
-    entrances: (Arc<Entrance>, Option<Arc<Entrance>>),
+    servers: (Arc<HttpServer>, Option<Arc<HttpServer>>),
     /// Closed when every shard has ended.
-    ended: mpsc::Receiver<()>,
+    stopped: mpsc::Receiver<()>,
 }
 
 /// The mailboxes of `n` shards, which the cores must have before the gateway starts.
@@ -158,99 +158,102 @@ impl<L: Listener> Gateway<L> {
         config: GatewayConfig,
         (listener, admin): (L, Option<L>),
         routes: Routes,
-        (core, courier): (CoreSender, Arc<dyn Courier>),
+        (state_machines, forwarder): (EngineSender, Arc<dyn CommandForwarder>),
         mailboxes: Vec<ShardReceiver>,
         threads: Threads,
     ) -> Result<Self, StartError> {
-        let together = (threads != Threads::Shared).then_some(config.threading.together);
-        let loads = Loads::new(mailboxes.len(), together);
-        let moves = Arc::new(Moves::new(config.even_out));
+        let clients_per_shard =
+            (threads != Threads::Shared).then_some(config.threading.clients_per_shard);
+        let loads = ShardLoads::new(mailboxes.len(), clients_per_shard);
+        let rebalancer = Arc::new(Rebalancer::new(config.rebalance));
         let linger = config.threading.linger;
-        let rules = Arc::new(config.rules()?);
+        let rules = Arc::new(config.into_rules()?);
         let stats = Arc::new(GatewayStats::new(rules.refusals.clone()));
-        let (alive, ended) = mpsc::channel(1);
+        let (alive, stopped) = mpsc::channel(1);
         let mut shards = Vec::new();
         for (n, mailbox) in (0..).zip(mailboxes) {
-            let (orders, inbox) = mpsc::channel(ACCEPT_QUEUE_LEN);
-            shards.push(orders);
-            let seed = ShardSeed {
+            let (commands_tx, commands_rx) = mpsc::channel(ACCEPT_QUEUE_LEN);
+            shards.push(commands_tx);
+            let parts = ShardParts {
                 id: ShardId(n),
-                here: courier.here(),
+                incarnation: forwarder.local_node(),
                 rules: rules.clone(),
                 stats: stats.clone(),
-                core: core.clone(),
+                state_machines: state_machines.clone(),
                 mailbox,
-                orders: inbox,
-                load: loads.of(usize::from(n)),
-                moves: moves.clone(),
+                commands: commands_rx,
+                load: loads.get(usize::from(n)),
+                migrations: rebalancer.clone(),
             };
-            match threads.is_here(n) {
-                true => run_here(seed, alive.clone()),
-                false => run_on_thread(seed, linger, alive.clone())?,
+            match threads.runs_locally(n) {
+                true => run_locally(parts, alive.clone()),
+                false => run_on_thread(parts, linger, alive.clone())?,
             }
         }
-        let door = Door::<L> {
-            places: ConnectionPlaces::new(rules.limits.connections_max),
+        let frontend = Frontend::<L> {
+            permits: ConnectionPermits::new(rules.limits.connections_max),
             stats: stats.clone(),
-            hand_over: Box::new(hand_over(shards.clone(), loads)),
-            is_behind: Box::new(is_behind(shards.clone(), core)),
-            letterbox: letterbox(shards.clone()),
-            courier,
+            dispatch: Box::new(dispatcher(shards.clone(), loads)),
+            is_overloaded: Box::new(overload_check(shards.clone(), state_machines)),
+            command_sink: command_sink(shards.clone()),
+            forwarder,
             rules: ArcSwap::new(rules.clone()),
         };
         // Two entrances share the files that there are for HTTP.
-        let share = |all: usize| if admin.is_some() { all.div_ceil(2) } else { all };
-        let places = (share(http_places(&rules.limits, &rules.memory)), share(FAREWELLS_MAX));
-        let entrance = || {
+        let share = |total: usize| if admin.is_some() { total.div_ceil(2) } else { total };
+        let capacity =
+            (share(http_connections_max(&rules.limits, &rules.memory)), share(REJECTIONS_MAX));
+        let new_server = || {
             let (stats, memory) = (stats.clone(), rules.memory.clone());
-            Arc::new(Entrance::new(places, rules.times.keep_alive, stats, memory))
+            Arc::new(HttpServer::new(capacity, rules.timeouts.keep_alive, stats, memory))
         };
-        let entrances = (entrance(), admin.is_some().then(entrance));
-        let gateway = Self { shards, stats, door: Arc::new(door), moves, entrances, ended };
-        gateway.believe(&rules.proxies);
+        let servers = (new_server(), admin.is_some().then(new_server));
+        let gateway =
+            Self { shards, stats, frontend: Arc::new(frontend), rebalancer, servers, stopped };
+        gateway.set_trusted_proxies(&rules.proxies);
         gateway.set_routes(routes);
-        gateway.open(listener, admin);
+        gateway.listen(listener, admin);
         Ok(gateway)
     }
 
     /// Lets these proxies name the addresses of clients.
-    fn believe(&self, proxies: &[Network]) {
-        let (clients, admin) = &self.entrances;
-        for entrance in admin.iter().chain([clients]) {
-            entrance.set_proxies(proxies.to_vec());
+    fn set_trusted_proxies(&self, proxies: &[Network]) {
+        let (clients, admin) = &self.servers;
+        for server in admin.iter().chain([clients]) {
+            server.set_proxies(proxies.to_vec());
         }
     }
 
-    fn open(&self, clients: L, admin: Option<L>) {
-        tasks::errand("door", http::serve(clients, self.entrances.0.clone()));
-        if let Some((listener, entrance)) = admin.zip(self.entrances.1.clone()) {
-            tasks::errand("door of operators", http::serve(listener, entrance));
+    fn listen(&self, clients: L, admin: Option<L>) {
+        tasks::spawn_background("door", http::serve(clients, self.servers.0.clone()));
+        if let Some((listener, server)) = admin.zip(self.servers.1.clone()) {
+            tasks::spawn_background("door of operators", http::serve(listener, server));
         }
     }
 
     /// Answers by these routes from the next request on.
     pub fn set_routes(&self, Routes { clients, admin }: Routes) {
-        let clients = match &self.entrances.1 {
-            Some(entrance) => {
-                entrance.set_routes(admin);
+        let clients = match &self.servers.1 {
+            Some(server) => {
+                server.set_routes(admin);
                 clients
             }
             None => clients.merge(admin),
         };
-        self.entrances.0.set_routes(door::beside(clients, &self.door));
+        self.servers.0.set_routes(frontend::with_client_routes(clients, &self.frontend));
     }
 
     /// Goes by the channels, rights, tokens, origins and limits of another configuration. The rest of it
     /// doesn't count. Clients stay connected and subscribed, and their next commands are checked anew.
-    pub async fn reload(&self, config: GatewayConfig) -> Result<(), RulesError> {
-        let even_out = config.even_out;
-        let rules = Arc::new(self.door.rules.load().renewed(config)?);
-        self.moves.allow(even_out);
-        self.believe(&rules.proxies);
-        self.door.rules.store(rules.clone());
+    pub async fn reload(&self, config: GatewayConfig) -> Result<(), GatewayConfigError> {
+        let rebalance = config.rebalance;
+        let rules = Arc::new(self.frontend.rules.load().reloaded(config)?);
+        self.rebalancer.set_enabled(rebalance);
+        self.set_trusted_proxies(&rules.proxies);
+        self.frontend.rules.store(rules.clone());
         for shard in &self.shards {
             // An error means that the shard has ended already.
-            let _ended = shard.send(ShardOrder::Follow(rules.clone())).await;
+            let _stopped = shard.send(ShardCommand::Reload(rules.clone())).await;
         }
         Ok(())
     }
@@ -260,34 +263,34 @@ impl<L: Listener> Gateway<L> {
         usize::try_from(self.stats.connections.get()).unwrap_or(usize::MAX)
     }
 
-    /// Clients that have a place, also those that came by a [`Turnstile`].
+    /// Clients that have a place, also those that came by a [`AdmissionControl`].
     pub fn clients(&self) -> usize {
-        self.door.places.taken()
+        self.frontend.permits.in_use()
     }
 
     /// Through this, the node moves clients to other nodes.
-    pub fn moves(&self) -> Arc<Moves> {
-        self.moves.clone()
+    pub fn rebalancer(&self) -> Arc<Rebalancer> {
+        self.rebalancer.clone()
     }
 
     /// Takes commands that other nodes bring for the connections of this one.
-    pub fn letterbox(&self) -> Letterbox {
-        self.door.letterbox.clone()
+    pub fn command_sink(&self) -> CommandSink {
+        self.frontend.command_sink.clone()
     }
 
     /// Finds the clients that read most slowly.
-    pub fn search(&self) -> Search {
-        laggards::search(self.shards.clone())
+    pub fn slow_consumer_search(&self) -> SlowConsumerSearch {
+        slow_consumers::search(self.shards.clone())
     }
 
     /// Lists subscribers of channels.
-    pub fn attendance(&self) -> Attendance {
-        attendance::attendance(self.shards.clone())
+    pub fn subscriber_lister(&self) -> SubscriberLister {
+        subscriber_list::subscriber_lister(self.shards.clone())
     }
 
     /// Lets clients of other protocols in by the limits of this gateway.
-    pub fn turnstile(&self) -> Turnstile {
-        Turnstile::of(&self.door)
+    pub fn admission_control(&self) -> AdmissionControl {
+        AdmissionControl::new(&self.frontend)
     }
 
     /// The counters.
@@ -295,18 +298,18 @@ impl<L: Listener> Gateway<L> {
         self.stats.clone()
     }
 
-    /// Stops accepting clients, closes all connections with code 3001, spread evenly over `over`, and returns
+    /// Stops accepting clients, closes all connections with code 3001, spread evenly over `period`, and returns
     /// when all are gone and every new stream has asked something or ended. A listener for operators goes on.
-    pub async fn drain(&self, over: Duration) {
-        self.entrances.0.close();
+    pub async fn drain(&self, period: Duration) {
+        self.servers.0.close();
         for shard in &self.shards {
             // An error means that the shard has ended already.
-            let _ended = shard.send(ShardOrder::Drain(over)).await;
+            let _stopped = shard.send(ShardCommand::Drain(period)).await;
         }
         // The first pause is for streams that wait to be accepted.
         loop {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            if self.connections() == 0 && !self.entrances.0.has_fresh() {
+            if self.connections() == 0 && !self.servers.0.has_new_connections() {
                 return;
             }
         }
@@ -314,92 +317,95 @@ impl<L: Listener> Gateway<L> {
 
     /// Ends all shards and the connections that are left, and waits until they have ended.
     pub async fn stop(mut self) {
-        self.entrances.0.close();
-        self.entrances.1.iter().for_each(|entrance| entrance.close());
+        self.servers.0.close();
+        self.servers.1.iter().for_each(|server| server.close());
         for shard in self.shards.drain(..) {
-            let _ended = shard.send(ShardOrder::Stop).await;
+            let _stopped = shard.send(ShardCommand::Stop).await;
         }
-        while self.ended.recv().await.is_some() {}
+        while self.stopped.recv().await.is_some() {}
     }
 }
 
 /// Hands a client to the shard that should have the next one, or, if that shard's queue is full, to another.
-fn hand_over<T: Transport>(
-    shards: Vec<mpsc::Sender<ShardOrder<T>>>,
-    loads: Loads,
+fn dispatcher<T: Transport>(
+    shards: Vec<mpsc::Sender<ShardCommand<T>>>,
+    loads: ShardLoads,
 ) -> impl Fn(Accepted<T>) -> bool + Send + Sync {
     move |accepted| {
-        let mut order = ShardOrder::Accept(accepted);
-        for shard in loads.order() {
-            let load = loads.of(shard);
-            load.add();
-            match shards[shard].try_send(order) {
+        let mut command = ShardCommand::Accept(accepted);
+        for shard in loads.by_preference() {
+            let load = loads.get(shard);
+            load.add_connection();
+            match shards[shard].try_send(command) {
                 Ok(()) => return true,
                 Err(
-                    mpsc::error::TrySendError::Full(back) | mpsc::error::TrySendError::Closed(back),
-                ) => order = back,
+                    mpsc::error::TrySendError::Full(returned)
+                    | mpsc::error::TrySendError::Closed(returned),
+                ) => command = returned,
             }
-            load.sub();
+            load.remove_connection();
         }
         false
     }
 }
 
 /// Hands letters to the shards that their sessions name.
-fn letterbox<T: Transport>(shards: Vec<mpsc::Sender<ShardOrder<T>>>) -> Letterbox {
-    Arc::new(move |letter, receipt| {
-        let Some(shard) = shards.get(usize::from(letter.session.0 as u16)) else {
-            return receipt(false);
+fn command_sink<T: Transport>(shards: Vec<mpsc::Sender<ShardCommand<T>>>) -> CommandSink {
+    Arc::new(move |commands, ack| {
+        let Some(shard) = shards.get(usize::from(commands.session.0 as u16)) else {
+            return ack(false);
         };
-        if let Err(mpsc::error::TrySendError::Full(back) | mpsc::error::TrySendError::Closed(back)) =
-            shard.try_send(ShardOrder::Take(letter, receipt))
-            && let ShardOrder::Take(_, receipt) = back
+        if let Err(
+            mpsc::error::TrySendError::Full(returned) | mpsc::error::TrySendError::Closed(returned),
+        ) = shard.try_send(ShardCommand::Forward(commands, ack))
+            && let ShardCommand::Forward(_, ack) = returned
         {
-            receipt(false);
+            ack(false);
         }
     })
 }
 
 /// Whether the node is behind with clients that it let in: every shard has many waiting, or the cores have.
 /// Each new client asks the cores something.
-fn is_behind<T: Transport>(
-    shards: Vec<mpsc::Sender<ShardOrder<T>>>,
-    core: CoreSender,
+fn overload_check<T: Transport>(
+    shards: Vec<mpsc::Sender<ShardCommand<T>>>,
+    state_machines: EngineSender,
 ) -> impl Fn() -> bool + Send + Sync {
     move || {
-        let waits = |shard: &mpsc::Sender<ShardOrder<T>>| shard.capacity() < ACCEPT_QUEUE_LEN / 2;
-        core.waiting() > CORE_WAITING_MAX || shards.iter().all(waits)
+        let is_backlogged =
+            |shard: &mpsc::Sender<ShardCommand<T>>| shard.capacity() < ACCEPT_QUEUE_LEN / 2;
+        state_machines.queued() > STATE_MACHINE_QUEUE_MAX || shards.iter().all(is_backlogged)
     }
 }
 
 /// Runs a shard on this thread; `alive` is dropped when it ends.
-fn run_here<T: Transport>(seed: ShardSeed<T>, alive: mpsc::Sender<()>) {
-    tasks::here::part("shard", async move {
-        seed.run().await;
+fn run_locally<T: Transport>(parts: ShardParts<T>, alive: mpsc::Sender<()>) {
+    tasks::local::spawn_critical("shard", async move {
+        parts.run().await;
         drop(alive);
     });
 }
 
 /// Runs a shard on a thread of its own.
 fn run_on_thread<T: Transport>(
-    seed: ShardSeed<T>,
+    parts: ShardParts<T>,
     linger: Duration,
     alive: mpsc::Sender<()>,
 ) -> io::Result<()> {
-    let name = format!("shard-{}", seed.id.0);
-    let (built, begun) = sync_channel(1);
-    tasks::thread(name, move || {
+    let name = format!("shard-{}", parts.id.0);
+    let (started_tx, started_rx) = sync_channel(1);
+    tasks::spawn_critical_thread(name, move || {
         let (runtime, error) = match linger::runtime(linger) {
             Ok(runtime) => (Some(runtime), None),
             Err(error) => (None, Some(error)),
         };
-        let _heard = built.send(error.map_or(Ok(()), Err));
+        let _sent = started_tx.send(error.map_or(Ok(()), Err));
         if let Some(runtime) = runtime {
-            runtime.block_on(seed.run());
+            runtime.block_on(parts.run());
         }
         drop(alive);
     })?;
-    begun.recv().expect("the thread says how it began")
+    started_rx.recv().expect("the thread says how it began")
 }
 
 #[cfg(test)]

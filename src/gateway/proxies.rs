@@ -16,14 +16,15 @@ pub(super) fn client_address(socket: IpAddr, headers: &HeaderMap, trusted: &[Net
     if !is_trusted(&socket) {
         return socket;
     }
-    let beyond = |name, read| last_untrusted(socket, hops(headers, name, read), is_trusted);
-    let listed = beyond(X_FORWARDED_FOR, |hop| hop);
-    let standard = beyond(FORWARDED, node_of);
-    match (listed, standard) {
+    let client_from =
+        |name, extract| last_untrusted(socket, hops(headers, name, extract), is_trusted);
+    let x_forwarded_for = client_from(X_FORWARDED_FOR, |hop| hop);
+    let forwarded = client_from(FORWARDED, forwarded_for);
+    match (x_forwarded_for, forwarded) {
         // A proxy sets one of the headers and passes the other on as the client wrote it. The gateway can't
         // know which.
-        (Some(listed), Some(standard)) if listed != standard => socket,
-        (listed, standard) => listed.or(standard).unwrap_or(socket),
+        (Some(x_forwarded_for), Some(forwarded)) if x_forwarded_for != forwarded => socket,
+        (x_forwarded_for, forwarded) => x_forwarded_for.or(forwarded).unwrap_or(socket),
     }
 }
 
@@ -31,13 +32,13 @@ pub(super) fn client_address(socket: IpAddr, headers: &HeaderMap, trusted: &[Net
 fn hops<'a>(
     headers: &'a HeaderMap,
     name: HeaderName,
-    read: fn(&str) -> &str,
+    extract: fn(&str) -> &str,
 ) -> Option<Vec<Option<IpAddr>>> {
     let mut lines: Vec<&'a str> =
         headers.get_all(name).iter().map(|line| line.to_str().unwrap_or_default()).collect();
     lines.reverse();
     let hops = lines.iter().flat_map(|line| line.rsplit(','));
-    let hops: Vec<_> = hops.map(|hop| address(read(hop.trim()))).collect();
+    let hops: Vec<_> = hops.map(|hop| parse_address(extract(hop.trim()))).collect();
     (!hops.is_empty()).then_some(hops)
 }
 
@@ -59,14 +60,14 @@ fn last_untrusted(
 }
 
 /// The `for` of an element of `Forwarded` (RFC 7239), such as `for="[2001:db8::1]:80";proto=https`.
-fn node_of(element: &str) -> &str {
+fn forwarded_for(element: &str) -> &str {
     let pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
     let mut nodes = pairs.filter(|(name, _)| name.eq_ignore_ascii_case("for"));
     nodes.next().map_or("", |(_, node)| node.trim_matches('"'))
 }
 
 /// An IP address, with or without a port and brackets.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     let with_port = text.parse::<SocketAddr>().map(|address| address.ip());
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     with_port.or_else(|_| bare.parse()).ok().map(|address| address.to_canonical())
@@ -86,15 +87,19 @@ mod tests {
     }
 
     #[test]
-    fn the_last_hop_that_is_no_trusted_proxy_counts() {
-        let listed = |line| client("10.0.0.1", &[("x-forwarded-for", line)]);
-        assert_eq!(listed("1.1.1.1"), "1.1.1.1");
-        assert_eq!(listed("6.6.6.6, 1.1.1.1, 10.0.0.2"), "1.1.1.1", "6.6.6.6 may be made up");
-        assert_eq!(listed("10.0.0.3, 10.0.0.2"), "10.0.0.3", "a client inside");
-        assert_eq!(listed("1.1.1.1:5000"), "1.1.1.1");
-        assert_eq!(listed("2001:db8::1"), "2001:db8::1");
-        assert_eq!(listed("1.1.1.1, unknown, 10.0.0.2"), "10.0.0.2");
-        assert_eq!(listed(""), "10.0.0.1");
+    fn the_last_untrusted_hop_is_the_client() {
+        let x_forwarded_for = |line| client("10.0.0.1", &[("x-forwarded-for", line)]);
+        assert_eq!(x_forwarded_for("1.1.1.1"), "1.1.1.1");
+        assert_eq!(
+            x_forwarded_for("6.6.6.6, 1.1.1.1, 10.0.0.2"),
+            "1.1.1.1",
+            "6.6.6.6 may be made up"
+        );
+        assert_eq!(x_forwarded_for("10.0.0.3, 10.0.0.2"), "10.0.0.3", "a client inside");
+        assert_eq!(x_forwarded_for("1.1.1.1:5000"), "1.1.1.1");
+        assert_eq!(x_forwarded_for("2001:db8::1"), "2001:db8::1");
+        assert_eq!(x_forwarded_for("1.1.1.1, unknown, 10.0.0.2"), "10.0.0.2");
+        assert_eq!(x_forwarded_for(""), "10.0.0.1");
         let lines = [("x-forwarded-for", "6.6.6.6"), ("x-forwarded-for", "1.1.1.1")];
         assert_eq!(client("10.0.0.1", &lines), "1.1.1.1", "lines are one list");
     }
@@ -108,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_that_may_be_made_up_dont_count() {
+    fn headers_that_may_be_spoofed_are_ignored() {
         assert_eq!(client("1.1.1.1", &[("x-forwarded-for", "6.6.6.6")]), "1.1.1.1");
         assert_eq!(client("10.0.0.1", &[]), "10.0.0.1");
         let both = [("x-forwarded-for", "1.1.1.1"), ("forwarded", "for=6.6.6.6")];

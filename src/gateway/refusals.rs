@@ -1,25 +1,25 @@
 //! Counts refused clients by cause, and logs why. The log gets one line for each cause and minute, so that an
 //! operator learns the reason and no client can fill the disk. Further mistakes of a cause, such as those in tokens,
-//! have some lines more. `incidents` remembers what happened to which user, and `words` has the sentences.
+//! have some lines more. `incidents` remembers what happened to which user, and `descriptions` has the sentences.
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::log::Causes;
+use crate::log::LogRateLimiter;
 use crate::tasks::lock;
 
+mod descriptions;
 mod incidents;
-mod minute;
-mod words;
+mod log_throttle;
 
 pub use incidents::Incident;
 use incidents::Incidents;
-pub use minute::{Line, Minute};
+pub use log_throttle::{LogThrottle, ThrottledLine};
 
 /// Longest detail that is logged: clients write parts of it.
 const DETAIL_BYTES_MAX: usize = 500;
 
 macro_rules! causes {
-    ($(#[doc = $doc:literal] $name:ident = $word:literal),+ $(,)?) => {
+    ($(#[doc = $doc:literal] $name:ident = $label:literal),+ $(,)?) => {
         /// Why a client was refused something.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Cause { $(#[doc = $doc] $name),+ }
@@ -28,13 +28,13 @@ macro_rules! causes {
             const ALL: &[Self] = &[$(Self::$name),+];
 
             /// The cause as the log names it.
-            pub const fn word(self) -> &'static str {
-                match self { $(Self::$name => $word),+ }
+            pub const fn label(self) -> &'static str {
+                match self { $(Self::$name => $label),+ }
             }
 
             /// The name of its counter.
-            const fn counter(self) -> &'static str {
-                match self { $(Self::$name => concat!("refused_", $word)),+ }
+            const fn counter_name(self) -> &'static str {
+                match self { $(Self::$name => concat!("refused_", $label)),+ }
             }
         }
     };
@@ -118,26 +118,26 @@ causes! {
 pub struct Refusals {
     causes: Vec<CauseCount>,
     incidents: Incidents,
-    unused: Mutex<Causes>,
+    unused_claims: Mutex<LogRateLimiter>,
     /// Which mistakes have had a line, whoever made them.
-    mistakes: Mutex<Causes>,
+    error_patterns: Mutex<LogRateLimiter>,
 }
 
 #[derive(Debug, Default)]
 struct CauseCount {
     count: AtomicU64,
-    minute: Mutex<Minute<String>>,
+    throttle: Mutex<LogThrottle<String>>,
 }
 
-fn log(cause: Cause, Line { count, detail }: Line<String>) {
-    tracing::warn!(cause = cause.word(), count, ?detail, "client.refused");
+fn log(cause: Cause, ThrottledLine { count, detail }: ThrottledLine<String>) {
+    tracing::warn!(cause = cause.label(), count, ?detail, "client.refused");
 }
 
 /// The words for a mistake that are the same whoever makes it: without numbers, and without what is quoted.
-fn mistake(cause: Cause, why: &str) -> String {
-    let own: String = why.split('"').step_by(2).collect();
-    let own = own.chars().filter(|letter| !letter.is_ascii_digit());
-    excerpt(format!("{}: {}", cause.word(), own.collect::<String>()))
+fn error_pattern(cause: Cause, reason: &str) -> String {
+    let unquoted: String = reason.split('"').step_by(2).collect();
+    let unquoted = unquoted.chars().filter(|c| !c.is_ascii_digit());
+    excerpt(format!("{}: {}", cause.label(), unquoted.collect::<String>()))
 }
 
 /// The beginning of a text from outside, as long as the log may have it.
@@ -152,8 +152,8 @@ impl Default for Refusals {
         Self {
             causes,
             incidents: Incidents::default(),
-            unused: Mutex::default(),
-            mistakes: Mutex::default(),
+            unused_claims: Mutex::default(),
+            error_patterns: Mutex::default(),
         }
     }
 }
@@ -161,64 +161,64 @@ impl Default for Refusals {
 impl Refusals {
     /// Counts a refusal, and logs it unless the last line is too recent. `detail` says what is wrong and what
     /// would be right. It may quote the client: the log escapes it.
-    pub fn note(&self, cause: Cause, detail: impl FnOnce() -> String) {
-        self.noted(cause, detail);
+    pub fn record(&self, cause: Cause, detail: impl FnOnce() -> String) {
+        self.record_and_log(cause, detail);
     }
 
     /// The same. Returns whether it had a line.
-    fn noted(&self, cause: Cause, detail: impl FnOnce() -> String) -> bool {
-        let refused = &self.causes[cause as usize];
-        refused.count.fetch_add(1, Ordering::Relaxed);
-        let mut minute = lock(&refused.minute);
-        let line = minute.note(|| excerpt(detail()));
-        let has_line = line.is_some();
+    fn record_and_log(&self, cause: Cause, detail: impl FnOnce() -> String) -> bool {
+        let entry = &self.causes[cause as usize];
+        entry.count.fetch_add(1, Ordering::Relaxed);
+        let mut throttle = lock(&entry.throttle);
+        let line = throttle.record(|| excerpt(detail()));
+        let was_logged = line.is_some();
         line.into_iter().for_each(|line| log(cause, line));
-        has_line
+        was_logged
     }
 
     /// Counts and logs what was refused to a client of this user; empty = it is anonymous.
-    pub fn note_of(&self, user: &str, cause: Cause, why: &str) {
+    pub fn record_for_user(&self, user: &str, cause: Cause, reason: &str) {
         let detail = || match user {
-            "" => why.to_owned(),
-            user => format!("user {user}: {why}"),
+            "" => reason.to_owned(),
+            user => format!("user {user}: {reason}"),
         };
-        let has_line = self.noted(cause, detail);
-        let mut mistakes = lock(&self.mistakes);
-        let count = mistakes.note(&mistake(cause, why));
-        if let Some(count) = count.filter(|_| !has_line) {
-            log(cause, Line { count, detail: excerpt(detail()) });
-            let refused = &self.causes[cause as usize];
-            lock(&refused.minute).pass(count);
+        let was_logged = self.record_and_log(cause, detail);
+        let mut patterns = lock(&self.error_patterns);
+        let count = patterns.record(&error_pattern(cause, reason));
+        if let Some(count) = count.filter(|_| !was_logged) {
+            log(cause, ThrottledLine { count, detail: excerpt(detail()) });
+            let entry = &self.causes[cause as usize];
+            lock(&entry.throttle).discount(count);
         }
     }
 
     /// Logs a part of a token that has no effect. The client is let in without it.
-    pub fn note_unused(&self, error: &str) {
-        let mut unused = lock(&self.unused);
-        if let Some(count) = unused.note(error) {
+    pub fn log_unused_claim(&self, error: &str) {
+        let mut unused = lock(&self.unused_claims);
+        if let Some(count) = unused.record(error) {
             tracing::warn!(count, error, "token.partly_used");
         }
     }
 
     /// Remembers what this node did to a client, for people who look for its user. `text` is the rest of a sentence that
     /// begins with the node's name.
-    pub fn remember(&self, user: &str, text: impl FnOnce() -> String) {
+    pub fn record_incident(&self, user: &str, text: impl FnOnce() -> String) {
         if !user.is_empty() {
-            self.incidents.note(user, text());
+            self.incidents.record(user, text());
         }
     }
 
     /// The latest incidents of a user at this node, the last one first.
     pub fn incidents(&self, user: &str) -> Vec<Incident> {
-        self.incidents.of(user)
+        self.incidents.for_user(user)
     }
 
     /// Logs a line for each cause whose minute is over, if refusals came behind its last line. A shard calls
     /// this several times a minute.
-    pub fn tell_rest(&self) {
-        for (cause, refused) in Cause::ALL.iter().zip(&self.causes) {
-            let mut minute = lock(&refused.minute);
-            if let Some(line) = minute.rest() {
+    pub fn flush_log(&self) {
+        for (cause, entry) in Cause::ALL.iter().zip(&self.causes) {
+            let mut throttle = lock(&entry.throttle);
+            if let Some(line) = throttle.flush() {
                 log(*cause, line);
             }
         }
@@ -226,35 +226,35 @@ impl Refusals {
 
     /// Every cause as the log names it, with the number of its refusals.
     pub fn by_cause(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let counts = self.causes.iter().map(|refused| refused.count.load(Ordering::Relaxed));
-        Cause::ALL.iter().map(|cause| cause.word()).zip(counts)
+        let counts = self.causes.iter().map(|entry| entry.count.load(Ordering::Relaxed));
+        Cause::ALL.iter().map(|cause| cause.label()).zip(counts)
     }
 
     /// The mistake in words, by the name that the log gives the cause.
-    pub fn fault(cause: &str) -> &'static str {
-        let known = Cause::ALL.iter().find(|known| known.word() == cause);
-        known.map_or("", |known| known.fault())
+    pub fn description(cause: &str) -> &'static str {
+        let known = Cause::ALL.iter().find(|known| known.label() == cause);
+        known.map_or("", |known| known.description())
     }
 
     /// The last detail that was noted of a cause; empty if there is none.
-    pub fn detail(&self, cause: &str) -> String {
-        let known = Cause::ALL.iter().position(|known| known.word() == cause);
-        let Some(refused) = known.and_then(|at| self.causes.get(at)) else { return String::new() };
-        let minute = lock(&refused.minute);
-        minute.last().cloned().unwrap_or_default()
+    pub fn last_detail(&self, cause: &str) -> String {
+        let known = Cause::ALL.iter().position(|known| known.label() == cause);
+        let Some(entry) = known.and_then(|at| self.causes.get(at)) else { return String::new() };
+        let throttle = lock(&entry.throttle);
+        throttle.last_detail().cloned().unwrap_or_default()
     }
 
     /// The number of refusals for each cause, under the names that metrics use.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let counts = self.causes.iter().map(|refused| refused.count.load(Ordering::Relaxed));
-        Cause::ALL.iter().map(|cause| cause.counter()).zip(counts)
+        let counts = self.causes.iter().map(|entry| entry.count.load(Ordering::Relaxed));
+        Cause::ALL.iter().map(|cause| cause.counter_name()).zip(counts)
     }
 
     /// The help text of a counter, by its name in metrics.
     pub fn help(counter: &str) -> Option<String> {
-        let cause = Cause::ALL.iter().find(|cause| cause.counter() == counter)?;
-        let (fault, advice) = (cause.fault(), cause.advice());
-        Some(format!("Times that a client was refused something because {fault}. {advice}"))
+        let cause = Cause::ALL.iter().find(|cause| cause.counter_name() == counter)?;
+        let (description, advice) = (cause.description(), cause.advice());
+        Some(format!("Times that a client was refused something because {description}. {advice}"))
     }
 }
 
@@ -262,60 +262,60 @@ impl Refusals {
 mod tests {
     use std::time::Duration;
 
-    use super::minute::LOG_EVERY;
+    use super::log_throttle::LOG_INTERVAL;
     use super::*;
 
     /// The text of the last line of a cause, and how many refusals came behind it.
     fn last_line(refusals: &Refusals, cause: Cause) -> (String, u64) {
-        let minute = refusals.causes[cause as usize].minute.lock().expect("no panic");
-        (minute.before.clone().unwrap_or_default(), minute.count)
+        let throttle = refusals.causes[cause as usize].throttle.lock().expect("no panic");
+        (throttle.previous_detail.clone().unwrap_or_default(), throttle.count)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_line_a_cause_and_minute_is_logged() {
+    async fn one_line_is_logged_per_cause_and_minute() {
         let refusals = Refusals::default();
         for n in 0..100 {
-            refusals.note(Cause::Origin, || n.to_string());
+            refusals.record(Cause::Origin, || n.to_string());
         }
-        refusals.note(Cause::Rate, || "other".to_owned());
+        refusals.record(Cause::Rate, || "other".to_owned());
         assert_eq!(last_line(&refusals, Cause::Origin), ("0".to_owned(), 99));
         assert_eq!(last_line(&refusals, Cause::Rate), ("other".to_owned(), 0));
-        refusals.tell_rest();
+        refusals.flush_log();
         assert_eq!(last_line(&refusals, Cause::Origin).1, 99, "its minute isn't over");
-        tokio::time::advance(LOG_EVERY).await;
-        refusals.tell_rest();
+        tokio::time::advance(LOG_INTERVAL).await;
+        refusals.flush_log();
         assert_eq!(last_line(&refusals, Cause::Origin).1, 0);
         let counts: Vec<_> = refusals.counts().filter(|(_, count)| *count > 0).collect();
         assert_eq!(counts, [("refused_origin", 100), ("refused_rate", 1)]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_mistake_in_tokens_has_a_line_at_once_and_a_flood_has_few() {
+    async fn each_distinct_token_error_is_logged_immediately_and_a_flood_is_throttled() {
         let refusals = Refusals::default();
-        let counted = |why: &str| {
-            refusals.note_of("alice", Cause::TokenClaim, why);
+        let suppressed_after = |reason: &str| {
+            refusals.record_for_user("alice", Cause::TokenClaim, reason);
             last_line(&refusals, Cause::TokenClaim).1
         };
         // A mistake that had a line isn't counted for the next one.
-        assert_eq!(counted("exp was 5 s ago"), 0);
-        assert_eq!(counted("aud is \"one\", and must be \"app\""), 0);
-        assert_eq!(counted("exp was 7 s ago"), 1);
-        assert_eq!(counted("aud is \"other\", and must be \"app\""), 2);
-        let mut left = 0;
-        for letter in b'a'..=b'z' {
-            left = counted(&char::from(letter).to_string());
+        assert_eq!(suppressed_after("exp was 5 s ago"), 0);
+        assert_eq!(suppressed_after("aud is \"one\", and must be \"app\""), 0);
+        assert_eq!(suppressed_after("exp was 7 s ago"), 1);
+        assert_eq!(suppressed_after("aud is \"other\", and must be \"app\""), 2);
+        let mut suppressed = 0;
+        for c in b'a'..=b'z' {
+            suppressed = suppressed_after(&char::from(c).to_string());
         }
-        assert_eq!(left, 2 + 26 - 8);
+        assert_eq!(suppressed, 2 + 26 - 8);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_fail_in_two_ways_are_both_explained() {
+    async fn two_different_errors_of_one_cause_are_both_logged() {
         let refusals = Refusals::default();
         let mut lines = Vec::new();
         for second in 0..200 {
-            let why = if second % 2 == 1 || second < 20 { "sub" } else { "exp" };
-            refusals.note(Cause::TokenClaim, || why.to_owned());
-            refusals.tell_rest();
+            let reason = if second % 2 == 1 || second < 20 { "sub" } else { "exp" };
+            refusals.record(Cause::TokenClaim, || reason.to_owned());
+            refusals.flush_log();
             lines.push(last_line(&refusals, Cause::TokenClaim).0);
             tokio::time::advance(Duration::from_secs(1)).await;
         }

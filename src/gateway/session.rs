@@ -7,61 +7,63 @@ use bytes::Bytes;
 
 use crate::delivery::event::Reply;
 use crate::protocol::client::command::{Command, Method};
-use crate::protocol::client::{ClientReply, Unread};
-use crate::protocol::codes::{Disconnect, ErrorCode};
+use crate::protocol::client::{ClientReply, MalformedCommand};
+use crate::protocol::codes::{DisconnectCode, ErrorCode};
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::ClientInfo;
 use crate::protocol::peer::{Query, Subscribed};
 
-use super::bookmark::Bookmark;
 use super::dialect::Dialect;
-use super::limits::Allowance;
-use super::post::Address;
+use super::emulation::EmulationAddress;
+use super::limits::ConnectionQuota;
 use super::refusals::Cause;
 use super::rules::Rules;
+use super::sse_cursor::SseCursor;
 
-mod answers;
 mod assignments;
+mod auth;
 mod connect;
+mod control;
+mod delivery_options;
 mod dialect;
 mod effects;
-mod ending;
-mod extras;
 mod frames;
+mod hook_fields;
+mod hook_state;
 mod hooks;
 mod identity;
-mod inquiries;
-mod login;
-mod methods;
-mod named;
-mod orders;
+mod one_way;
 mod publish;
-mod record;
 mod refresh;
 mod refusal;
 mod renewals;
-mod requester;
+mod replies;
+mod request_builder;
 mod requests;
+mod rpc;
 mod server_side;
 mod subscribe;
 mod subscription;
 mod subscriptions;
-mod wishes;
+mod unsubscribe;
+mod user_record;
 
 use assignments::Assignments;
+use auth::AuthState;
 use connect::Connecting;
-pub(super) use effects::{Asked, Effects, Expects, Joined};
-pub(super) use frames::frames;
-pub(super) use hooks::{Inquiry, Matter};
-use inquiries::Inquiries;
-use login::Login;
-use orders::About;
-use refusal::{Code, CommandRefusal, channel, limited, namespace, switched_off};
-use requests::OpenRequests;
-pub(super) use subscription::Kind;
-use subscription::{ClientSubscription, Last, SubscriptionState, WantedPublications};
+use control::ConnectionMetadata;
+pub(super) use delivery_options::{DeliveryOptions, TrackedFilter};
+pub(super) use effects::{Effects, ExpectedReply, NewSubscription, OutboundRequest};
+pub(super) use frames::split_into_frames;
+use hook_state::HookState;
+pub(super) use hooks::{BackendCall, CallSubject};
+use refusal::{
+    CommandRefusal, RefusalCode, limit_refusal, namespace_of, parse_channel, setting_disabled,
+};
+use requests::PendingRequests;
+pub(super) use subscription::SubscriptionKind;
+use subscription::{ClientSubscription, LastPublication, SubscribeParams, SubscriptionState};
 use subscriptions::ClientSubscriptions;
-pub(super) use wishes::{Sieve, Wishes};
 
 /// One connection.
 #[derive(Debug)]
@@ -69,22 +71,22 @@ pub(super) struct Session {
     /// The client as others see it. The user id is empty before the connect command.
     pub(super) info: ClientInfo,
     phase: Phase,
-    pub(super) login: Login,
-    about: About,
+    pub(super) auth: AuthState,
+    metadata: ConnectionMetadata,
     pub(super) subscriptions: ClientSubscriptions,
     assignments: Assignments,
-    pub(super) requests: OpenRequests,
-    pub(super) inquiries: Inquiries,
+    pub(super) requests: PendingRequests,
+    pub(super) hooks: HookState,
     /// Whether pings are WebSocket's own. The connect reply then announces no others.
     pub(super) frame_pings: bool,
     /// The place of an `EventSource` in its channels.
-    pub(super) bookmark: Option<Box<Bookmark>>,
+    pub(super) sse_cursor: Option<Box<SseCursor>>,
     /// Where a client that sends its commands by post finds this connection. The connect reply tells it.
-    pub(super) address: Option<Box<Address>>,
+    pub(super) address: Option<Box<EmulationAddress>>,
     /// Set if the client speaks another protocol.
     pub(super) dialect: Option<Arc<dyn Dialect>>,
     /// The limits of the client's address and user; see [`super::limits`].
-    pub(super) allowance: Allowance,
+    pub(super) quota: ConnectionQuota,
 }
 
 #[derive(Debug)]
@@ -98,7 +100,7 @@ enum Phase {
 
 /// The rules and the time, for one call to a session.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Scene<'a> {
+pub(super) struct Context<'a> {
     pub(super) rules: &'a Rules,
     /// Wall-clock milliseconds of the Unix epoch.
     pub(super) unix_ms: u64,
@@ -106,7 +108,7 @@ pub(super) struct Scene<'a> {
     pub(super) unix_us: u64,
 }
 
-impl Scene<'_> {
+impl Context<'_> {
     fn unix_seconds(&self) -> u64 {
         self.unix_ms / 1000
     }
@@ -118,17 +120,17 @@ impl Session {
         Self {
             info: ClientInfo { user: "".into(), client, conn_info, chan_info },
             phase: Phase::New,
-            login: Login::new(query_user),
-            about: About::nothing(),
+            auth: AuthState::new(query_user),
+            metadata: ConnectionMetadata::empty(),
             subscriptions: ClientSubscriptions::default(),
             assignments: Assignments::default(),
-            requests: OpenRequests::default(),
-            inquiries: Inquiries::default(),
+            requests: PendingRequests::default(),
+            hooks: HookState::default(),
             frame_pings: false,
-            bookmark: None,
+            sse_cursor: None,
             address: None,
             dialect: None,
-            allowance: Allowance::default(),
+            quota: ConnectionQuota::default(),
         }
     }
 
@@ -138,8 +140,8 @@ impl Session {
     }
 
     /// Whether the session waits for answers of the cores or of a backend.
-    pub(super) fn awaits(&self) -> bool {
-        !self.requests.is_empty() || self.inquiries.has_any()
+    pub(super) fn has_pending_requests(&self) -> bool {
+        !self.requests.is_empty() || self.hooks.has_waiting_commands()
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -147,128 +149,132 @@ impl Session {
     }
 
     /// Whether the client has proved who it is, or needn't.
-    pub(super) fn is_known(&self) -> bool {
+    pub(super) fn is_authenticated(&self) -> bool {
         self.is_connecting() || self.is_connected()
     }
 
     /// Whether it is known that the client has no user.
     pub(super) fn is_anonymous(&self) -> bool {
-        self.info.user.is_empty() && self.is_known()
+        self.info.user.is_empty() && self.is_authenticated()
     }
 
     /// Refuses a command that can't be read. Without an id it can't be answered, so the connection is closed.
-    pub(super) fn handle_unread(
+    pub(super) fn handle_malformed(
         &mut self,
-        unread: Unread,
-        scene: Scene<'_>,
+        malformed: MalformedCommand,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let Unread { id, why } = unread;
-        if id != 0 && self.is_connected() && self.call_with_bytes(id, scene, effects) {
-            return self.inquiries.forget_command();
+        let MalformedCommand { id, reason } = malformed;
+        if id != 0 && self.is_connected() && self.try_binary_rpc(id, ctx, effects) {
+            return self.hooks.clear_current_command();
         }
         let refusal = match id {
-            0 => CommandRefusal::because(Disconnect::BadRequest, why),
-            _ => CommandRefusal::because(ErrorCode::BadRequest, why),
+            0 => CommandRefusal::new(DisconnectCode::BadRequest, reason),
+            _ => CommandRefusal::new(ErrorCode::BadRequest, reason),
         };
-        refusal.note(&scene.rules.refusals, &self.info.user);
+        refusal.record(&ctx.rules.refusals, &self.info.user);
         if !matches!(self.phase, Phase::Failed) {
             effects.refuse(id, refusal);
         }
-        self.inquiries.forget_command();
+        self.hooks.clear_current_command();
     }
 
     /// Refuses a command that is longer than allowed.
-    pub(super) fn handle_long(
+    pub(super) fn handle_oversized(
         &mut self,
         id: u32,
         bytes: usize,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let most = scene.rules.bounds.message_max.0;
-        let why = format!("the command has {bytes} bytes; at most {most} are allowed");
-        let refusal = CommandRefusal::because(ErrorCode::LimitExceeded, why);
-        refusal.note(&scene.rules.refusals, &self.info.user);
+        let max = ctx.rules.bounds.message_max.0;
+        let reason = format!("the command has {bytes} bytes; at most {max} are allowed");
+        let refusal = CommandRefusal::new(ErrorCode::LimitExceeded, reason);
+        refusal.record(&ctx.rules.refusals, &self.info.user);
         if id != 0 && !matches!(self.phase, Phase::Failed) {
             effects.refuse(id, refusal);
         }
-        self.inquiries.forget_command();
+        self.hooks.clear_current_command();
     }
 
     /// Carries out one command of the client.
-    pub(super) fn handle(&mut self, command: Command<'_>, scene: Scene<'_>, effects: &mut Effects) {
-        let (id, is_old) = (command.id, command.params.is_some());
+    pub(super) fn handle(&mut self, command: Command<'_>, ctx: Context<'_>, effects: &mut Effects) {
+        let (id, is_v1) = (command.id, command.params.is_some());
         let method = command.method();
-        let broken = match (&self.phase, &method) {
+        let violation = match (&self.phase, &method) {
             (Phase::Connected, Method::Connect(_)) => Some("it is connected already"),
-            (Phase::Connected, Method::Send(_) | Method::Nothing) => None,
+            (Phase::Connected, Method::Send(_) | Method::Empty) => None,
             (Phase::New | Phase::Failed, Method::Connect(_)) | (Phase::Connected, _) => {
                 (id == 0).then_some("the command has no id")
             }
             (Phase::Failed, _) => return,
-            (Phase::New, Method::Nothing) if is_old => {
-                let why = "version 1; use npm centrifuge 3 or later";
-                let refusal =
-                    CommandRefusal::of(Disconnect::InappropriateProtocol, why, Cause::Protocol);
-                refusal.note(&scene.rules.refusals, &self.info.user);
+            (Phase::New, Method::Empty) if is_v1 => {
+                let reason = "version 1; use npm centrifuge 3 or later";
+                let refusal = CommandRefusal::with_cause(
+                    DisconnectCode::InappropriateProtocol,
+                    reason,
+                    Cause::Protocol,
+                );
+                refusal.record(&ctx.rules.refusals, &self.info.user);
                 return effects.refuse(id, refusal);
             }
             _ => Some("the first command must be connect"),
         };
-        let done = match broken {
-            Some(why) => Err(CommandRefusal::because(Disconnect::BadRequest, why)),
-            None => self.carry_out(id, method, scene, effects),
+        let result = match violation {
+            Some(reason) => Err(CommandRefusal::new(DisconnectCode::BadRequest, reason)),
+            None => self.execute(id, method, ctx, effects),
         };
-        if let Err(refusal) = done {
-            refusal.note(&scene.rules.refusals, &self.info.user);
+        if let Err(refusal) = result {
+            refusal.record(&ctx.rules.refusals, &self.info.user);
             effects.refuse(id, refusal);
         }
-        self.inquiries.forget_command();
+        self.hooks.clear_current_command();
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
         id: u32,
         method: Method<'_>,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         // A command that comes again with its answer has been counted.
-        if !self.inquiries.has_answer() {
-            let allowed = self.allowance.request(&method);
-            allowed.map_err(|over| limited(ErrorCode::TooManyRequests, over))?;
+        if !self.hooks.has_response() {
+            let allowed = self.quota.count_request(&method);
+            allowed.map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))?;
         }
         match method {
-            Method::Connect(request) => self.connect(id, &request, scene, effects),
-            Method::Subscribe(request) => self.subscribe(id, &request, scene, effects),
-            Method::Unsubscribe(request) => self.unsubscribe(id, &request, scene, effects),
-            Method::Publish(request) => self.publish(id, &request, scene, effects),
+            Method::Connect(request) => self.connect(id, &request, ctx, effects),
+            Method::Subscribe(request) => self.subscribe(id, &request, ctx, effects),
+            Method::Unsubscribe(request) => self.unsubscribe(id, &request, ctx, effects),
+            Method::Publish(request) => self.publish(id, &request, ctx, effects),
             Method::Presence(request) => {
-                let asked = self.requester(scene).presence(id, &request, Query::Presence)?;
-                self.requests.ask(asked, &scene.rules.bounds, effects)
+                let outbound = self.request_builder(ctx).presence(id, &request, Query::Presence)?;
+                self.requests.send(outbound, &ctx.rules.bounds, effects)
             }
             Method::PresenceStats(request) => {
-                let asked = self.requester(scene).presence(id, &request, Query::PresenceStats)?;
-                self.requests.ask(asked, &scene.rules.bounds, effects)
+                let outbound =
+                    self.request_builder(ctx).presence(id, &request, Query::PresenceStats)?;
+                self.requests.send(outbound, &ctx.rules.bounds, effects)
             }
             Method::History(request) => {
-                let asked = self.requester(scene).history(id, &request)?;
-                self.requests.ask(asked, &scene.rules.bounds, effects)
+                let outbound = self.request_builder(ctx).history(id, &request)?;
+                self.requests.send(outbound, &ctx.rules.bounds, effects)
             }
-            Method::Rpc(request) => self.rpc(id, &request, scene, effects),
-            Method::Refresh(request) => self.refresh(id, &request, scene, effects),
-            Method::SubRefresh(request) => self.sub_refresh(id, &request, scene, effects),
+            Method::Rpc(request) => self.rpc(id, &request, ctx, effects),
+            Method::Refresh(request) => self.refresh(id, &request, ctx, effects),
+            Method::SubRefresh(request) => self.sub_refresh(id, &request, ctx, effects),
             Method::Ping => {
                 effects.reply(id, &ClientReply::Ping);
                 Ok(())
             }
-            Method::Send(_) => self.send(scene, effects),
-            Method::Nothing if id == 0 => {
+            Method::Send(_) => self.send(ctx, effects),
+            Method::Empty if id == 0 => {
                 effects.pong = true;
                 Ok(())
             }
-            Method::Nothing => Err(CommandRefusal::because(
+            Method::Empty => Err(CommandRefusal::new(
                 ErrorCode::MethodNotFound,
                 "no command of this name is known",
             )),
@@ -278,27 +284,32 @@ impl Session {
     /// Takes an answer of the cores.
     pub(super) fn handle_reply(
         &mut self,
-        expects: Expects,
+        expected_reply: ExpectedReply,
         reply: Reply,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        self.requests.note_answer();
-        match expects {
-            Expects::Subscribe(by) => self.subscribed(by, bounded(reply, scene), scene, effects),
-            Expects::ServerSide { channel, attempt } => {
-                let reply = bounded(reply, scene);
-                self.server_side_subscribed(channel, attempt, reply, scene, effects);
+        self.requests.finish_one();
+        match expected_reply {
+            ExpectedReply::Subscribe(subscribe) => {
+                self.handle_subscribe_reply(subscribe, limit_recovery(reply, ctx), ctx, effects)
             }
-            Expects::HistoryEpoch(since) => {
-                let (id, asked) = (since.id, since.ask(&reply, scene));
-                let done = asked.and_then(|it| self.requests.ask(it, &scene.rules.bounds, effects));
-                if let Err(refusal) = done {
+            ExpectedReply::ServerSide { channel, attempt } => {
+                let reply = limit_recovery(reply, ctx);
+                self.handle_server_side_reply(channel, attempt, reply, ctx, effects);
+            }
+            ExpectedReply::HistoryEpoch(since) => {
+                let (id, outbound) = (since.id, since.into_request(&reply, ctx));
+                let result =
+                    outbound.and_then(|it| self.requests.send(it, &ctx.rules.bounds, effects));
+                if let Err(refusal) = result {
                     effects.refuse(id, refusal);
                 }
             }
-            Expects::Publish { id, .. } | Expects::Long(id) | Expects::Short(id) => {
-                effects.answer(id, reply, self.about.has_sdk("python"), scene);
+            ExpectedReply::Publish { id, .. }
+            | ExpectedReply::Large(id)
+            | ExpectedReply::Small(id) => {
+                effects.forward_reply(id, reply, self.metadata.uses_sdk("python"), ctx);
             }
         }
     }
@@ -306,15 +317,15 @@ impl Session {
 
 /// Says that nothing was recovered if the client has missed more than it may recover. While too much waits for slow
 /// clients, those that have missed something must try again.
-fn bounded(reply: Reply, scene: Scene<'_>) -> Reply {
-    let most = scene.rules.bounds.recovery_max as usize;
+fn limit_recovery(reply: Reply, ctx: Context<'_>) -> Reply {
+    let max = ctx.rules.bounds.recovery_max as usize;
     match reply {
-        Reply::Subscribed(missed) if missed.publications.len() > most => {
+        Reply::Subscribed(missed) if missed.publications.len() > max => {
             let (recovered, publications) = (false, Vec::new());
             Reply::Subscribed(Subscribed { recovered, publications, ..missed })
         }
         Reply::Subscribed(missed)
-            if !missed.publications.is_empty() && !scene.rules.memory.has_room(0) =>
+            if !missed.publications.is_empty() && !ctx.rules.memory.has_unsent_capacity(0) =>
         {
             Reply::Failed(ErrorCode::NoMemory)
         }

@@ -7,57 +7,57 @@ use std::sync::Arc;
 
 use tokio::time::MissedTickBehavior;
 
-use crate::delivery::event::{Ask, Reply, ShardId};
+use crate::delivery::event::{Reply, RequestKind, ShardId};
 use crate::mailbox::ShardMessage;
 use crate::protocol::channel::ChannelOptions;
-use crate::protocol::codes::Disconnect;
+use crate::protocol::codes::DisconnectCode;
 use crate::protocol::message::Publication;
 
 use super::connection::ConnectionKey;
 use super::deflate;
-use super::loads::Load;
-use super::reads::LongReads;
+use super::large_reads::LargeReads;
+use super::pending_input::PendingInput;
 use super::refusals::Cause;
 use super::rules::Rules;
-use super::session::{Effects, Expects, Scene, Session};
+use super::session::{Context, Effects, ExpectedReply, Session};
+use super::shard_load::ShardLoad;
 use super::socket::{Socket, Transport};
 use super::stats::GatewayStats;
-use super::unfinished::Unfinished;
+use super::timer_wheel::{TICK, TimerWheel};
 use super::unsent::Unsent;
-use super::wheel::{TICK, Wheel};
 
-mod choosy;
+mod backpressure;
 mod connections;
-mod crowds;
+mod control;
 mod deliver;
-mod inquire;
-mod lapses;
-mod later;
-mod leavers;
+mod drain;
+mod filters;
+mod forwarding;
+mod hooks;
+mod large_channels;
+mod latency;
 mod members;
-mod newcomers;
-mod orders;
 mod outgoing;
-mod post;
+mod pending_members;
 mod read;
 mod requests;
-mod slow;
+mod resubscribes;
+mod slow_consumers;
 mod subscriptions;
 mod timers;
-mod underway;
 mod write;
 mod write_queue;
 
 use connections::Connections;
-use lapses::Lapses;
-use leavers::Leavers;
-use members::{MemberLists, Newcomer};
-pub(super) use orders::{Accepted, Arrival, ShardOrder, ShardSeed};
-use post::Addressees;
-use requests::CoreRequests;
-use slow::Shedding;
+pub(super) use control::{Accepted, ClientSetup, ShardCommand, ShardParts};
+use drain::Drainer;
+use forwarding::ForwardingTable;
+use members::{MemberLists, PendingMember};
+use requests::StateMachineClient;
+use resubscribes::ResubscribeQueue;
+use slow_consumers::LoadShedding;
 use subscriptions::ShardSubscriptions;
-pub(super) use write_queue::Listed;
+pub(super) use write_queue::QueueFlags;
 use write_queue::WriteQueue;
 
 /// Messages that a shard takes from its mailbox before it writes to sockets. Each connection gets its
@@ -69,50 +69,52 @@ pub(super) const ACCEPT_QUEUE_LEN: usize = 1024;
 const READ_BUFFER_BYTES: usize = 256 * 1024 + 64;
 
 /// Longer replies count as unsent before they are written, because one batch can bring many.
-const LONG_REPLY_BYTES: usize = 64 * 1024;
-/// See [`takes_long`].
-const LONG_RECOVERY_BYTES: usize = 256 * 1024;
+const LARGE_REPLY_BYTES: usize = 64 * 1024;
+/// See [`is_large_recovery`].
+const LARGE_RECOVERY_BYTES: usize = 256 * 1024;
 
 /// The connections of a shard, and all that it does for them. Each part decides for itself; the shard calls one after the
 /// other.
 pub(super) struct Shard<S> {
     /// This shard, for tasks that come back to it.
-    me: WeakShard<S>,
+    weak_self: WeakShard<S>,
     rules: Arc<Rules>,
     stats: Arc<GatewayStats>,
-    load: Arc<Load>,
+    load: Arc<ShardLoad>,
     connections: Connections<S>,
     subscriptions: ShardSubscriptions,
     members: MemberLists,
-    requests: CoreRequests,
-    addressees: Addressees,
-    wheel: Wheel<ConnectionKey>,
+    requests: StateMachineClient,
+    forwarding: ForwardingTable,
+    wheel: TimerWheel<ConnectionKey>,
     queue: WriteQueue,
     unsent: Unsent,
-    unfinished: Unfinished,
-    shedding: Shedding,
-    lapses: Lapses,
-    leavers: Leavers,
+    partial_messages: PendingInput,
+    shedding: LoadShedding,
+    resubscribes: ResubscribeQueue,
+    drainer: Drainer,
     read_buffer: Vec<u8>,
 }
 
 type SharedShard<S> = Rc<RefCell<Shard<S>>>;
 type WeakShard<S> = Weak<RefCell<Shard<S>>>;
 
-impl<T: Transport> ShardSeed<T> {
+impl<T: Transport> ShardParts<T> {
     /// Serves until told to stop. The calling thread must accept tasks that aren't `Send`.
     pub(super) async fn run(mut self) {
-        let shard = Rc::new_cyclic(|me| RefCell::new(Shard::<T::Socket>::new(&self, me.clone())));
+        let shard = Rc::new_cyclic(|weak_self| {
+            RefCell::new(Shard::<T::Socket>::new(&self, weak_self.clone()))
+        });
         let mut batch = Vec::with_capacity(BATCH_LEN);
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut gauge = self.load.gauge();
-        let mut cores_gone = false;
+        let mut gauge = self.load.cpu_sampler();
+        let mut mailbox_closed = false;
         // Every arm is cancel-safe: nothing is taken from a source whose arm isn't chosen.
         loop {
             tokio::select! {
-                taken = self.mailbox.recv_many(&mut batch, BATCH_LEN), if !cores_gone => {
-                    cores_gone = taken == 0;
+                received = self.mailbox.recv_many(&mut batch, BATCH_LEN), if !mailbox_closed => {
+                    mailbox_closed = received == 0;
                     let overflowed = self.mailbox.take_overflowed();
                     shard.borrow_mut().handle_batch(&mut batch, overflowed);
                     while !batch.is_empty() {
@@ -120,34 +122,34 @@ impl<T: Transport> ShardSeed<T> {
                         shard.borrow_mut().handle_batch(&mut batch, false);
                     }
                 }
-                order = self.orders.recv() => match order {
-                    Some(ShardOrder::Accept(accepted)) => shard.borrow_mut().accept(accepted),
-                    Some(ShardOrder::Take(letter, receipt)) => {
-                        shard.borrow_mut().take_letter(&letter, receipt);
+                command = self.commands.recv() => match command {
+                    Some(ShardCommand::Accept(accepted)) => shard.borrow_mut().accept(accepted),
+                    Some(ShardCommand::Forward(forwarded, ack)) => {
+                        shard.borrow_mut().handle_forwarded(&forwarded, ack);
                     }
-                    Some(ShardOrder::Search(from, tell)) => {
+                    Some(ShardCommand::FindSlowConsumers(from, reply_to)) => {
                         // Nobody may wait any more.
-                        let _gone = tell.send(shard.borrow().connections.laggards(from));
+                        let _closed = reply_to.send(shard.borrow().connections.find_slow_consumers(from));
                     }
-                    Some(ShardOrder::List(channel, tell)) => {
+                    Some(ShardCommand::ListSubscribers(channel, reply_to)) => {
                         let shard = shard.borrow();
                         let subscribers = shard.subscriptions.hub.subscribers(&channel);
-                        let _gone = tell.send(shard.connections.attendees(&channel, subscribers));
+                        let _closed = reply_to.send(shard.connections.list_subscribers(&channel, subscribers));
                     }
-                    Some(ShardOrder::Follow(rules)) => shard.borrow_mut().follow(rules),
-                    Some(ShardOrder::Drain(over)) => {
+                    Some(ShardCommand::Reload(rules)) => shard.borrow_mut().apply_rules(rules),
+                    Some(ShardCommand::Drain(duration)) => {
                         let shard = &mut *shard.borrow_mut();
-                        shard.leavers.drain(shard.connections.places.len(), over);
+                        shard.drainer.start_drain(shard.connections.slab.len(), duration);
                     }
-                    Some(ShardOrder::Stop) | None => break,
+                    Some(ShardCommand::Stop) | None => break,
                 },
                 _ = ticks.tick() => {
                     if let Some(gauge) = &mut gauge {
-                        gauge.read(&self.load);
+                        gauge.sample(&self.load);
                     }
                     shard.borrow_mut().handle_tick();
                     if self.id == ShardId(0) {
-                        self.rules.refusals.tell_rest();
+                        self.rules.refusals.flush_log();
                     }
                 }
             }
@@ -157,43 +159,43 @@ impl<T: Transport> ShardSeed<T> {
 }
 
 /// Whether a message brings a client many missed publications. Encoding them holds up the thread.
-fn takes_long(message: &ShardMessage) -> bool {
+fn is_large_recovery(message: &ShardMessage) -> bool {
     let ShardMessage::Reply { reply: Reply::Subscribed(missed), .. } = message else {
         return false;
     };
-    missed.publications.iter().map(Publication::bytes).sum::<usize>() > LONG_RECOVERY_BYTES
+    missed.publications.iter().map(Publication::size_bytes).sum::<usize>() > LARGE_RECOVERY_BYTES
 }
 
 impl<S: Socket> Shard<S> {
-    fn new<T>(seed: &ShardSeed<T>, me: WeakShard<S>) -> Self {
-        let ShardSeed { id, here, rules, stats, load, .. } = seed;
-        rules.packs_from.into_iter().for_each(deflate::pack_from);
+    fn new<T>(parts: &ShardParts<T>, weak_self: WeakShard<S>) -> Self {
+        let ShardParts { id, incarnation, rules, stats, load, .. } = parts;
+        rules.compression_threshold.into_iter().for_each(deflate::set_compression_threshold);
         Self {
-            me,
+            weak_self,
             rules: rules.clone(),
             stats: stats.clone(),
             load: load.clone(),
             connections: Connections::new(),
             subscriptions: ShardSubscriptions::new(rules),
             members: MemberLists::new(&rules.memory),
-            requests: CoreRequests::new(*id, seed.core.clone(), stats.clone()),
-            addressees: Addressees::new(*id, *here),
-            wheel: Wheel::default(),
+            requests: StateMachineClient::new(*id, parts.state_machines.clone(), stats.clone()),
+            forwarding: ForwardingTable::new(*id, *incarnation),
+            wheel: TimerWheel::default(),
             queue: WriteQueue::default(),
             unsent: Unsent::new(&rules.memory),
-            unfinished: Unfinished::new(&rules.memory, load.shards),
-            shedding: Shedding::default(),
-            lapses: Lapses::new(),
-            leavers: Leavers::new(seed.moves.clone()),
+            partial_messages: PendingInput::new(&rules.memory, load.shards),
+            shedding: LoadShedding::default(),
+            resubscribes: ResubscribeQueue::new(),
+            drainer: Drainer::new(parts.migrations.clone()),
             read_buffer: vec![0; READ_BUFFER_BYTES],
         }
     }
 
     /// Goes by other rules. Clients keep their subscriptions; each further command is checked anew.
-    fn follow(&mut self, rules: Arc<Rules>) {
-        self.subscriptions.follow(&rules.channels);
-        self.connections.follow(rules.reception.as_deref());
-        rules.packs_from.into_iter().for_each(deflate::pack_from);
+    fn apply_rules(&mut self, rules: Arc<Rules>) {
+        self.subscriptions.apply_config(&rules.channels);
+        self.connections.reload_dialects(rules.dialect_acceptor.as_deref());
+        rules.compression_threshold.into_iter().for_each(deflate::set_compression_threshold);
         self.rules = rules;
     }
 
@@ -201,145 +203,151 @@ impl<S: Socket> Shard<S> {
     #[cfg_attr(mutants, inline(never))] // `.ci/instructions` counts it
     fn handle_batch(&mut self, batch: &mut Vec<ShardMessage>, overflowed: bool) {
         if overflowed {
-            self.overflowed();
+            self.handle_overflow();
             batch.clear();
         }
-        let end = batch.iter().position(takes_long).map_or(batch.len(), |at| at + 1);
+        let end = batch.iter().position(is_large_recovery).map_or(batch.len(), |at| at + 1);
         for message in batch.drain(..end) {
             match message {
                 ShardMessage::Reply { number, reply } => self.handle_reply(number, reply),
                 ShardMessage::Deliver(delivery) => self.deliver(&delivery),
                 // Tells the cores that the shard has handled everything that they sent before.
-                ShardMessage::Echo { channel, of } => {
-                    self.requests.tell(channel, ChannelOptions::default(), Ask::Echo { of });
+                ShardMessage::Echo { channel, remote_id: of } => {
+                    self.requests.notify(
+                        channel,
+                        ChannelOptions::default(),
+                        RequestKind::Echo { remote_id: of },
+                    );
                 }
             }
         }
-        self.tell_lapsed();
+        self.send_resubscribes();
         self.write_batch();
     }
 
     fn handle_reply(&mut self, number: u64, reply: Reply) {
-        let Some((key, mut expects)) = self.requests.expected.remove(&number) else {
-            return self.handle_members(number, &reply);
+        let Some((key, mut expected_reply)) = self.requests.pending.remove(&number) else {
+            return self.handle_member_reply(number, &reply);
         };
-        let long = LongReads::concern(&expects);
-        let unsent = if long { self.connections.answer_bytes(key) } else { 0 };
-        let mut took = None;
-        self.session(key, |session, scene, effects| {
-            if let Expects::Publish { since_us, span, .. } = &mut expects {
-                took = Some(scene.unix_us.saturating_sub(*since_us));
+        let is_large = LargeReads::applies_to(&expected_reply);
+        let unsent = if is_large { self.connections.reply_bytes(key) } else { 0 };
+        let mut latency_us = None;
+        self.with_session(key, |session, ctx, effects| {
+            if let ExpectedReply::Publish { since_us, span, .. } = &mut expected_reply {
+                latency_us = Some(ctx.unix_us.saturating_sub(*since_us));
                 let failed = matches!(reply, Reply::Failed(_));
                 span.take().into_iter().for_each(|span| span.end(failed));
             }
-            session.handle_reply(expects, reply, scene, effects);
+            session.handle_reply(expected_reply, reply, ctx, effects);
         });
-        took.into_iter().for_each(|us| self.requests.published.note(us));
-        if long {
-            let bytes = self.connections.answer_bytes(key).saturating_sub(unsent);
+        latency_us.into_iter().for_each(|us| self.requests.publish_latencies.record(us));
+        if is_large {
+            let bytes = self.connections.reply_bytes(key).saturating_sub(unsent);
             let connection = self.connections.get_mut(key);
-            if let Some(reads) = connection.and_then(|connection| connection.reads.as_mut()) {
-                reads.answered(bytes);
+            if let Some(reads) = connection.and_then(|connection| connection.large_reads.as_mut()) {
+                reads.on_reply(bytes);
             }
-            self.read_on(key);
+            self.resume_large_reads(key);
         }
-        self.go_on(key);
+        self.resume(key);
     }
 
     /// Closes all connections, because the mailbox lost messages and nobody knows which. The clients recover
     /// from their positions.
-    fn overflowed(&mut self) {
+    fn handle_overflow(&mut self) {
         self.stats.overflows.add(1);
-        let connections = self.connections.places.len();
+        let connections = self.connections.slab.len();
         tracing::warn!(shard = self.requests.shard.0, connections, "shard.overflow");
-        self.requests.expected.clear();
-        self.members.asked.clear();
-        self.lapses.waiting.clear();
+        self.requests.pending.clear();
+        self.members.pending_queries.clear();
+        self.resubscribes.waiting.clear();
         for key in self.connections.keys(|_| true) {
-            self.close(key, Disconnect::InsufficientState, "");
+            self.close(key, DisconnectCode::InsufficientState, "");
         }
     }
 
     /// Calls a session and does the work that it leaves. A connection that is closing isn't called.
-    fn session(
+    fn with_session(
         &mut self,
         key: ConnectionKey,
-        call: impl FnOnce(&mut Session, Scene<'_>, &mut Effects),
+        call: impl FnOnce(&mut Session, Context<'_>, &mut Effects),
     ) {
         let rules = self.rules.clone();
-        let scene = rules.scene();
-        if let Some(connection) = self.connections.open(key) {
-            let mut effects = Effects::of(connection);
-            call(&mut connection.session, scene, &mut effects);
-            self.carry_out(key, effects, scene);
+        let ctx = rules.context();
+        if let Some(connection) = self.connections.get_open(key) {
+            let mut effects = Effects::for_connection(connection);
+            call(&mut connection.session, ctx, &mut effects);
+            self.apply_effects(key, effects, ctx);
         }
     }
 
     /// Does the work that a session has left.
-    fn carry_out(&mut self, key: ConnectionKey, mut effects: Effects, scene: Scene<'_>) {
+    fn apply_effects(&mut self, key: ConnectionKey, mut effects: Effects, ctx: Context<'_>) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        while !effects.asks.is_empty() {
-            for asked in std::mem::take(&mut effects.asks) {
-                self.requests.ask(connection, asked, scene, &mut effects);
+        while !effects.requests.is_empty() {
+            for outbound in std::mem::take(&mut effects.requests) {
+                self.requests.send(connection, outbound, ctx, &mut effects);
             }
         }
-        let mut newcomers = Vec::new();
-        for channel in &effects.left {
-            if let Some(bookmark) = &mut connection.session.bookmark {
-                bookmark.end(channel);
+        let mut pending_members = Vec::new();
+        for channel in &effects.unsubscribed {
+            if let Some(sse_cursor) = &mut connection.session.sse_cursor {
+                sse_cursor.remove(channel);
             }
-            self.subscriptions.end(key.index, channel);
-            self.members.end(key.index, channel);
+            self.subscriptions.remove(key.index, channel);
+            self.members.unsubscribe(key.index, channel);
         }
-        for joined in effects.joined {
+        for subscription in effects.subscribed {
             let dialect = connection.session.dialect.as_ref();
-            if dialect.is_some_and(|dialect| dialect.has_members(&joined.channel)) {
-                newcomers.push(Newcomer {
+            if dialect.is_some_and(|dialect| dialect.has_members(&subscription.channel)) {
+                pending_members.push(PendingMember {
                     key,
-                    joined,
-                    behind: std::mem::take(&mut effects.replies),
+                    subscription,
+                    trailing: std::mem::take(&mut effects.replies),
                 });
             } else {
-                self.subscriptions.begin(key.index, connection.wire, joined);
+                self.subscriptions.insert(key.index, connection.wire, subscription);
             }
         }
-        let answered = connection.leaving.is_some() && connection.is_idle();
+        let is_drained = connection.draining.is_some() && connection.is_idle();
         let mut full = false;
         if !effects.replies.is_empty() {
-            full = connection.try_push_replies(&effects.replies, effects.ends).is_err();
+            full = connection.try_push_replies(&effects.replies, effects.reply_tails).is_err();
             self.queue.push(connection);
-            if effects.replies.len() > LONG_REPLY_BYTES {
-                self.unsent.count(&mut connection.backlog);
+            if effects.replies.len() > LARGE_REPLY_BYTES {
+                self.unsent.account(&mut connection.backlog);
             }
         }
         if effects.pong && !connection.closing {
             // A pong that nobody asked for means nothing, but it counts as a command.
-            connection.due.pong = 0;
+            connection.deadlines.pong = 0;
         }
-        if effects.unready {
-            connection.set_retry(self.wheel.now());
+        if effects.needs_retry {
+            connection.schedule_retry(self.wheel.now());
         }
-        if effects.unready || effects.ends_anew {
-            connection.arm(&mut self.wheel, &self.rules);
+        if effects.needs_retry || effects.expiry_changed {
+            connection.arm_timer(&mut self.wheel, &self.rules);
         }
-        for inquiry in effects.inquiries {
-            self.inquire(key, inquiry);
+        for call in effects.backend_calls {
+            self.call_backend(key, call);
         }
-        for newcomer in newcomers {
-            let channel = newcomer.joined.channel.clone();
-            match self.members.enter(newcomer, self.wheel.now()) {
-                true => self.admit(&channel, Vec::new()),
-                false => self.members.ask(&mut self.requests, &self.rules),
+        for pending_member in pending_members {
+            let channel = pending_member.subscription.channel.clone();
+            match self.members.add_pending(pending_member, self.wheel.now()) {
+                true => self.activate_members(&channel, Vec::new()),
+                false => self.members.request_lists(&mut self.requests, &self.rules),
             }
         }
         if let Some((code, reason)) = effects.close_with {
             return self.close_with(key, code, &reason);
         }
         match effects.close {
-            _ if full => self.refuse(key, Disconnect::Slow, Cause::Slow, slow::TOO_MUCH_WAITS),
-            Some(code) => self.close(key, code, &effects.why),
+            _ if full => {
+                self.refuse(key, DisconnectCode::Slow, Cause::Slow, slow_consumers::BACKLOG_FULL)
+            }
+            Some(code) => self.close(key, code, &effects.close_reason),
             None if effects.connected => self.handle_connected(key),
-            None if answered => self.close(key, Disconnect::Shutdown, ""),
+            None if is_drained => self.close(key, DisconnectCode::Shutdown, ""),
             None => {}
         }
     }

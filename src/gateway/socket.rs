@@ -15,19 +15,19 @@ mod plain;
 pub mod tls;
 
 pub use plain::PlainStream;
-use tls::{Certificate, Noted};
+use tls::{Certificate, TlsErrorCell};
 
 /// A connected stream, used by one thread. Reading and writing never wait.
 pub trait Socket: 'static {
     /// Reads what is there; 0 = the client sends nothing more, `WouldBlock` = nothing now.
-    fn try_read(&self, into: &mut [u8]) -> io::Result<usize>;
+    fn try_read(&self, buf: &mut [u8]) -> io::Result<usize>;
     /// Writes as much as there is room for. Behind a part of a slice, the next call must begin with the rest of
     /// that slice.
     fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
     /// Tells the client that nothing more comes; it can still be read.
-    fn end_writing(&self);
+    fn shutdown_write(&self);
     /// Breaks the connection when the client's machine has confirmed nothing for so long of what was sent.
-    fn give_up_after(&self, silence: Duration);
+    fn set_user_timeout(&self, timeout: Duration);
     /// Whether reading may succeed. If not, the task is woken when it may; only the last one that asked is.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
     /// The same for writing.
@@ -47,13 +47,13 @@ pub trait Socket: 'static {
 /// Reads for `AsyncRead`. `wait` waits until reading may succeed.
 fn poll_read(
     socket: &impl Socket,
-    into: &mut ReadBuf<'_>,
+    buf: &mut ReadBuf<'_>,
     mut wait: impl FnMut() -> Poll<io::Result<()>>,
 ) -> Poll<io::Result<()>> {
     loop {
-        match socket.try_read(into.initialize_unfilled()) {
+        match socket.try_read(buf.initialize_unfilled()) {
             Ok(read) => {
-                into.advance(read);
+                buf.advance(read);
                 return Poll::Ready(Ok(()));
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => ready!(wait())?,
@@ -97,8 +97,8 @@ pub trait Listener: Send + 'static {
     /// Takes the stream back after HTTP.
     fn detach(io: Self::Io) -> io::Result<Self::Transport>;
     /// Where the stream notes what is wrong with its client's TLS.
-    fn noted(_: &Self::Io) -> Noted {
-        Noted::default()
+    fn tls_error(_: &Self::Io) -> TlsErrorCell {
+        TlsErrorCell::default()
     }
     /// The certificate that it shows to clients, if it speaks TLS.
     fn certificate(&self) -> Option<Arc<Certificate>> {
@@ -107,17 +107,17 @@ pub trait Listener: Send + 'static {
 }
 
 impl Socket for TcpStream {
-    fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
+    fn try_read(&self, buf: &mut [u8]) -> io::Result<usize> {
         let socket = socket2::SockRef::from(self);
         let mut read = 0;
         // A read that doesn't fill the buffer took all there was, except with urgent data, which no client
         // sends. `WouldBlock` lets the next try end without a system call.
-        let all = self.try_io(Interest::READABLE, || {
-            read = (&*socket).read(into)?;
-            let more = read == 0 || read == into.len();
+        let result = self.try_io(Interest::READABLE, || {
+            read = (&*socket).read(buf)?;
+            let more = read == 0 || read == buf.len();
             more.then_some(()).ok_or_else(|| io::ErrorKind::WouldBlock.into())
         });
-        all.map(|()| read).or_else(|error| if read > 0 { Ok(read) } else { Err(error) })
+        result.map(|()| read).or_else(|error| if read > 0 { Ok(read) } else { Err(error) })
     }
 
     fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
@@ -128,20 +128,20 @@ impl Socket for TcpStream {
         }
     }
 
-    fn end_writing(&self) {
+    fn shutdown_write(&self) {
         // An error means that the client is gone, and reading will tell.
-        let _ended = socket2::SockRef::from(self).shutdown(std::net::Shutdown::Write);
+        let _shut_down = socket2::SockRef::from(self).shutdown(std::net::Shutdown::Write);
     }
 
     #[cfg(target_os = "linux")]
-    fn give_up_after(&self, silence: Duration) {
+    fn set_user_timeout(&self, timeout: Duration) {
         // An error means that the client is gone, and reading will tell.
-        let _set = socket2::SockRef::from(self).set_tcp_user_timeout(Some(silence));
+        let _set = socket2::SockRef::from(self).set_tcp_user_timeout(Some(timeout));
     }
 
     // Here the system decides, which may take a quarter of an hour.
     #[cfg(not(target_os = "linux"))]
-    fn give_up_after(&self, _: Duration) {}
+    fn set_user_timeout(&self, _: Duration) {}
 
     // Each connection waits in a future that calls this. The library's own futures are larger, because they let
     // several tasks wait at once.
@@ -178,7 +178,7 @@ impl Listener for TcpListener {
         io.into_inner().into_std()
     }
 
-    fn noted(io: &PlainStream) -> Noted {
-        io.noted.clone()
+    fn tls_error(io: &PlainStream) -> TlsErrorCell {
+        io.tls_error.clone()
     }
 }

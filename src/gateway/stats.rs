@@ -3,13 +3,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::refusals::Refusals;
-use crate::latency::Latency;
+use crate::latency::LatencyHistogram;
 
 /// A value that only grows, or a level.
 #[derive(Debug, Default)]
-pub struct Count(AtomicU64);
+pub struct Counter(AtomicU64);
 
-impl Count {
+impl Counter {
     /// The value now.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -28,43 +28,43 @@ impl Count {
 #[derive(Debug, Default)]
 pub struct GatewayStats {
     /// Connections now (a level).
-    pub connections: Count,
+    pub connections: Counter,
     /// Connections opened.
-    pub connections_opened: Count,
+    pub connections_opened: Counter,
     /// Handshakes refused: limit, origin, protocol.
-    pub handshakes_refused: Count,
+    pub handshakes_refused: Counter,
     /// Commands read.
-    pub commands: Count,
+    pub commands: Counter,
     /// Frames handed to connections because of a delivery.
-    pub deliveries: Count,
+    pub deliveries: Counter,
     /// Bytes read from clients.
-    pub bytes_in: Count,
+    pub bytes_in: Counter,
     /// Bytes written to clients.
-    pub bytes_out: Count,
+    pub bytes_out: Counter,
     /// Connections closed because they read too slowly (3008).
-    pub closed_slow: Count,
+    pub closed_slow: Counter,
     /// Publications that clients missed because the oldest are dropped for those that read too slowly.
-    pub dropped_oldest: Count,
+    pub dropped_oldest: Counter,
     /// Publications that clients missed because a later one of the channel came before they had read.
-    pub dropped_replaced: Count,
+    pub dropped_replaced: Counter,
     /// Requests for history or presence that waited until the client had read earlier answers.
-    pub reads_delayed: Count,
+    pub reads_delayed: Counter,
     /// Times that a shard stopped reading from a client until the client had read its answers.
-    pub held_back: Count,
+    pub held_back: Counter,
     /// Connections closed because they broke a rule or limit (3501, 3013, framing).
-    pub closed_bad: Count,
+    pub closed_bad: Counter,
     /// Connections closed because no pong came (3012).
-    pub closed_silent: Count,
+    pub closed_silent: Counter,
     /// Times that a shard lost messages and closed its connections.
-    pub overflows: Count,
+    pub overflows: Counter,
     /// Clients told to connect again, perhaps to another node, because this one had too many (3011).
-    pub moved: Count,
+    pub moved: Counter,
     /// Subscriptions ended with 2500, so that the client learns a new epoch.
-    pub resubscribes: Count,
+    pub resubscribes: Counter,
     /// How long publications of clients took until they were answered.
-    pub published: Latency,
+    pub publish_latency: LatencyHistogram,
     /// How long publications took until all subscribers on a thread were written to.
-    pub delivered: Latency,
+    pub delivery_latency: LatencyHistogram,
     /// Refusals of clients by cause.
     pub refusals: Arc<Refusals>,
 }
@@ -77,7 +77,7 @@ impl GatewayStats {
 
     /// Every counter with the name that metrics give it, and whether it is a level.
     pub fn all(&self) -> Vec<(&'static str, bool, u64)> {
-        let own = [
+        let counters = [
             ("connections", true, self.connections.get()),
             ("connections_opened", false, self.connections_opened.get()),
             ("handshakes_refused", false, self.handshakes_refused.get()),
@@ -97,6 +97,6 @@ impl GatewayStats {
             ("resubscribes", false, self.resubscribes.get()),
         ];
         let refusals = self.refusals.counts().map(|(name, count)| (name, false, count));
-        own.into_iter().chain(refusals).collect()
+        counters.into_iter().chain(refusals).collect()
     }
 }

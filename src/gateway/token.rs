@@ -10,27 +10,27 @@ use super::refusals::Cause;
 use crate::config::token_key::{Algorithm, TokenPurpose};
 
 mod claims;
-mod form;
-pub(super) mod granted;
+pub(super) mod hook_results;
+mod jwks;
 mod key;
-mod key_set;
 mod lifetime;
-mod pace;
+mod parse;
+mod rate_limiter;
 mod signing;
 #[cfg(test)]
 mod tests;
 
 pub use claims::{ConnectClaims, Credentials, Grant, SubscriptionClaims};
+pub use jwks::{KEYS_MAX, KeySet, KeySetError};
 pub use key::{Key, KeyError};
-pub use key_set::{KEYS_MAX, KeySet, KeySetError};
 pub use lifetime::Lifetime;
-pub use pace::TOKENS_PER_SECOND;
-pub(super) use pace::TokenPace;
+pub use rate_limiter::TOKENS_PER_SECOND;
+pub(super) use rate_limiter::TokenRateLimiter;
 pub use signing::{SigningError, SigningKey};
 
 use claims::RawClaims;
-use form::{read, shown, text};
-use key_set::SignatureCheck;
+use jwks::SignatureCheck;
+use parse::{decode_part, excerpt, parse_part};
 
 /// Seconds by which the clock of the service that signs tokens may differ from this node's. Connections and
 /// subscriptions stay open for so long after the end of their token.
@@ -50,7 +50,7 @@ pub enum TokenError {
     Expired(u64),
     /// By this node's clock, its time hasn't come: a new one may be better.
     #[error("its {claim} lies {seconds} s ahead of this server's clock")]
-    Early {
+    NotYetValid {
         /// `nbf` or `iat`.
         claim: &'static str,
         /// Seconds until then.
@@ -58,13 +58,13 @@ pub enum TokenError {
     },
     /// It isn't a JWT.
     #[error("it isn't a JWT: {0}")]
-    Form(String),
+    Malformed(String),
     /// The node has no key to check it with.
     #[error("this server has no key for tokens (token.hmac_secret, token.keys, token.jwks_url)")]
     NoKey,
     /// No key of this node made the signature.
     #[error("it is signed with another secret or key than this server has for {0}")]
-    Key(String),
+    InvalidSignature(String),
     /// The key must be fetched first: the same token may be accepted soon.
     #[error("the key that signed it is still being fetched from token.jwks_url")]
     Fetching,
@@ -88,9 +88,9 @@ impl TokenError {
     /// The cause under which the refusal is counted.
     pub fn cause(&self) -> Cause {
         match self {
-            Self::Expired(_) | Self::Early { .. } => Cause::TokenTime,
-            Self::Form(_) => Cause::TokenForm,
-            Self::Key(_) | Self::NoKey => Cause::TokenSecret,
+            Self::Expired(_) | Self::NotYetValid { .. } => Cause::TokenTime,
+            Self::Malformed(_) => Cause::TokenForm,
+            Self::InvalidSignature(_) | Self::NoKey => Cause::TokenSecret,
             Self::Fetching | Self::Unreachable => Cause::TokenKey,
             Self::Algorithm { .. } => Cause::TokenAlgorithm,
             Self::Claim(_) => Cause::TokenClaim,
@@ -99,7 +99,7 @@ impl TokenError {
 
     /// Whether another token may be accepted. Services get new keys, and correct their claims, while clients keep old
     /// tokens. Only a node without any key accepts none.
-    pub fn is_curable(&self) -> bool {
+    pub fn is_retryable_with_new_token(&self) -> bool {
         *self != Self::NoKey
     }
 
@@ -130,13 +130,13 @@ pub enum Token {
 }
 
 /// The user whom a token names, whether or not anybody may believe it: for people who look why it was refused.
-pub(super) fn named_user(token: &str) -> Option<Box<str>> {
+pub(super) fn unverified_user(token: &str) -> Option<Box<str>> {
     #[derive(Deserialize)]
-    struct NamedUser {
+    struct SubjectClaim {
         sub: String,
     }
-    let NamedUser { mut sub } =
-        read(&text(token.split('.').nth(1)?, "claims").ok()?, "claims").ok()?;
+    let SubjectClaim { mut sub } =
+        parse_part(&decode_part(token.split('.').nth(1)?, "claims").ok()?, "claims").ok()?;
     sub.truncate(sub.floor_char_boundary(USER_BYTES_MAX));
     (!sub.is_empty()).then(|| sub.into())
 }
@@ -148,7 +148,7 @@ pub struct TokenVerifier {
     /// The keys of the configuration.
     pub keys: Vec<Key>,
     /// The keys that another server publishes.
-    pub fetched: Option<KeySet>,
+    pub jwks: Option<KeySet>,
     /// A value that the claim `aud` must have, if it matters.
     pub audience: Option<String>,
     /// The value that the claim `iss` must have, if it matters.
@@ -156,7 +156,7 @@ pub struct TokenVerifier {
     /// Clients need a subscription token for channels whose names begin so.
     pub private_prefix: Option<String>,
     /// Whether a connect token must have the claim `sub`. An empty one says that the client has no user.
-    pub needs_user: bool,
+    pub requires_user: bool,
 }
 
 impl TokenVerifier {
@@ -166,29 +166,31 @@ impl TokenVerifier {
     }
 
     /// Checks signature, times, audience and issuer of a token. `now` in seconds of the Unix epoch.
-    pub fn read(&self, token: &str, now: u64) -> Result<Token, TokenError> {
-        let (claims, purpose) = self.signed(token)?;
-        let json = text(claims, "claims")?;
-        let claims: RawClaims<'_> = read(&json, "claims")?;
-        claims.check(self, now)?;
-        match claims.for_channel()? {
-            Some(channel) => Ok(Token::Subscription(claims.subscription(channel, &json, now)?)),
+    pub fn decode(&self, token: &str, now: u64) -> Result<Token, TokenError> {
+        let (claims, purpose) = self.verify_signature(token)?;
+        let json = decode_part(claims, "claims")?;
+        let claims: RawClaims<'_> = parse_part(&json, "claims")?;
+        claims.validate(self, now)?;
+        match claims.parse_channel()? {
+            Some(channel) => {
+                Ok(Token::Subscription(claims.subscription_claims(channel, &json, now)?))
+            }
             None if purpose == Some(TokenPurpose::Subscribe) => Err(TokenError::Claim(
                 "it has no channel claim, and the key that signed it is for subscription tokens"
                     .to_owned(),
             )),
-            None if self.needs_user && !claims.has_user() => Err(TokenError::Claim(
+            None if self.requires_user && !claims.has_user() => Err(TokenError::Claim(
                 "it has no sub, which names the user, and client.allow_anonymous isn't set"
                     .to_owned(),
             )),
-            None => Ok(Token::Connect(claims.connect(now)?)),
+            None => Ok(Token::Connect(claims.connect_claims(now)?)),
         }
     }
 
     /// The claims of a connect token. A token for a channel is none: its owner may have less than all that the
     /// user may do.
     pub fn verify(&self, token: &str, now: u64) -> Result<ConnectClaims, TokenError> {
-        match self.read(token, now)? {
+        match self.decode(token, now)? {
             Token::Connect(claims) => Ok(claims),
             Token::Subscription(_) => Err(TokenError::Claim(
                 "it has a channel claim, so it is a subscription token, and no connect token"
@@ -203,7 +205,7 @@ impl TokenVerifier {
         token: &str,
         now: u64,
     ) -> Result<SubscriptionClaims, TokenError> {
-        match self.read(token, now)? {
+        match self.decode(token, now)? {
             Token::Subscription(claims) => Ok(claims),
             Token::Connect(_) => Err(TokenError::Claim(
                 "it has no channel claim, so it is no subscription token".to_owned(),
@@ -217,54 +219,62 @@ impl TokenVerifier {
     }
 
     /// Checks a token's signature. Returns the claims, still encoded, and what the key is for.
-    fn signed<'a>(&self, token: &'a str) -> Result<(&'a str, Option<TokenPurpose>), TokenError> {
+    fn verify_signature<'a>(
+        &self,
+        token: &'a str,
+    ) -> Result<(&'a str, Option<TokenPurpose>), TokenError> {
         let parts = token.rsplit_once('.');
         let parts = parts
             .and_then(|(signed, signature)| Some((signed, signature, signed.split_once('.')?)));
         let Some((message, signature, (header, claims))) = parts else {
-            return Err(TokenError::Form("three parts with dots between are expected".to_owned()));
+            return Err(TokenError::Malformed(
+                "three parts with dots between are expected".to_owned(),
+            ));
         };
-        let header = text(header, "header")?;
-        let TokenHeader { alg, kid, crit } = read(&header, "header")?;
+        let header = decode_part(header, "header")?;
+        let TokenHeader { alg, kid, crit } = parse_part(&header, "header")?;
         if let Some(crit) = crit {
-            let why = format!(
+            let reason = format!(
                 "its header demands {} by crit, and no extension is known here",
-                shown(crit.get())
+                excerpt(crit.get())
             );
-            return Err(TokenError::Form(why));
+            return Err(TokenError::Malformed(reason));
         }
         let kid: Option<String> = kid.and_then(|kid| serde_json::from_str(kid.get()).ok());
-        let has_signed = |key: &Key| key.has_signed(message, signature);
-        let named = |key: &&Key| kid.is_none() || key.id.is_none() || key.id == kid;
-        let fitting = self.keys.iter().filter(|key| key.algorithm.name() == alg).filter(named);
-        let mut signers = fitting.filter(|key| has_signed(key));
+        let verifies = |key: &Key| key.verify(message, signature);
+        let id_matches = |key: &&Key| kid.is_none() || key.id.is_none() || key.id == kid;
+        let candidates =
+            self.keys.iter().filter(|key| key.algorithm.name() == alg).filter(id_matches);
+        let mut signers = candidates.filter(|key| verifies(key));
         if let Some(first) = signers.next() {
             // The same key may stand there again, for both kinds.
             let purpose = first.purpose.filter(|_| signers.all(|key| key.purpose.is_some()));
             return Ok((claims, purpose));
         }
-        match self.fetched.as_ref().map(|set| set.find(&alg, kid.as_deref(), has_signed)) {
-            Some(SignatureCheck::Signed) => Ok((claims, None)),
-            Some(SignatureCheck::Unknown) => Err(TokenError::Fetching),
+        match self.jwks.as_ref().map(|set| set.check_signature(&alg, kid.as_deref(), verifies)) {
+            Some(SignatureCheck::Valid) => Ok((claims, None)),
+            Some(SignatureCheck::Pending) => Err(TokenError::Fetching),
             Some(SignatureCheck::Unreachable) => Err(TokenError::Unreachable),
-            Some(SignatureCheck::Refused) | None => Err(self.refusal(&alg)),
+            Some(SignatureCheck::Invalid) | None => Err(self.signature_error(&alg)),
         }
     }
 
     /// Why no key fits.
-    fn refusal(&self, algorithm: &str) -> TokenError {
+    fn signature_error(&self, algorithm: &str) -> TokenError {
         let mut names: Vec<&str> = self.keys.iter().map(|key| key.algorithm.name()).collect();
-        if self.fetched.is_some() {
-            let public = Algorithm::ALL.iter().filter(|it| !it.has_secret());
+        if self.jwks.is_some() {
+            let public = Algorithm::ALL.iter().filter(|it| !it.is_symmetric());
             names.extend(public.map(|it| it.name()));
         }
         names.sort_unstable();
         names.dedup();
         match names.as_slice() {
             [] => TokenError::NoKey,
-            names if names.contains(&algorithm) => TokenError::Key(algorithm.to_owned()),
+            names if names.contains(&algorithm) => {
+                TokenError::InvalidSignature(algorithm.to_owned())
+            }
             names => {
-                TokenError::Algorithm { found: shown(algorithm), expected: names.join(" or ") }
+                TokenError::Algorithm { found: excerpt(algorithm), expected: names.join(" or ") }
             }
         }
     }

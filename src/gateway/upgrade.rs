@@ -8,38 +8,38 @@ use thiserror::Error;
 
 /// The request isn't a WebSocket handshake, or a broken one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("{text}")]
-pub struct NoUpgrade {
+#[error("{message}")]
+pub struct UpgradeError {
     /// The status of the answer.
     pub status: StatusCode,
     /// The mistake, for the client's developer.
-    pub text: &'static str,
+    pub message: &'static str,
 }
 
 /// The key of the handshake that the headers ask for.
-pub fn key(headers: &HeaderMap) -> Result<&str, NoUpgrade> {
-    let upgrade = lists(headers, header::UPGRADE, "websocket")
-        && lists(headers, header::CONNECTION, "upgrade");
+pub fn key(headers: &HeaderMap) -> Result<&str, UpgradeError> {
+    let upgrade = header_contains(headers, header::UPGRADE, "websocket")
+        && header_contains(headers, header::CONNECTION, "upgrade");
     if !upgrade {
         let text = "this is a WebSocket endpoint, and the request has no `Upgrade: websocket` with \
             `Connection: Upgrade`: a proxy in between must pass both on";
-        return Err(NoUpgrade { status: StatusCode::UPGRADE_REQUIRED, text });
+        return Err(UpgradeError { status: StatusCode::UPGRADE_REQUIRED, message: text });
     }
-    let wrong = |text| NoUpgrade { status: StatusCode::BAD_REQUEST, text };
+    let bad_request = |text| UpgradeError { status: StatusCode::BAD_REQUEST, message: text };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if text(header::SEC_WEBSOCKET_VERSION) != "13" {
         let text = "only WebSocket version 13 is spoken";
-        return Err(NoUpgrade { status: StatusCode::UPGRADE_REQUIRED, text });
+        return Err(UpgradeError { status: StatusCode::UPGRADE_REQUIRED, message: text });
     }
     let key = text(header::SEC_WEBSOCKET_KEY);
     match STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 16) {
         true => Ok(key),
-        false => Err(wrong("Sec-WebSocket-Key is not 16 bytes in base64")),
+        false => Err(bad_request("Sec-WebSocket-Key is not 16 bytes in base64")),
     }
 }
 
 /// Proves that the handshake with this key was understood.
-pub fn answer(key: &str) -> String {
+pub fn accept_key(key: &str) -> String {
     let digest = Sha1::new()
         .chain_update(key.as_bytes())
         .chain_update(b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11")
@@ -48,9 +48,9 @@ pub fn answer(key: &str) -> String {
 }
 
 /// Whether a header that is a list contains an item. The list may have several lines.
-pub(super) fn lists(headers: &HeaderMap, name: header::HeaderName, wanted: &str) -> bool {
+pub(super) fn header_contains(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool {
     let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(',')).any(|item| item.trim().eq_ignore_ascii_case(wanted))
+    lines.flat_map(|line| line.split(',')).any(|item| item.trim().eq_ignore_ascii_case(token))
 }
 
 #[cfg(test)]
@@ -58,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_of_the_rfc() {
-        assert_eq!(answer("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+    fn the_accept_key_matches_the_rfc_example() {
+        assert_eq!(accept_key("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
     #[test]
@@ -80,6 +80,6 @@ mod tests {
         }
         let refused = key(&with(&["keep-alive"])).expect_err("no upgrade");
         assert_eq!(refused.status, StatusCode::UPGRADE_REQUIRED);
-        assert!(refused.text.contains("proxy"), "{refused}");
+        assert!(refused.message.contains("proxy"), "{refused}");
     }
 }

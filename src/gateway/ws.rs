@@ -3,8 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 
-use crate::gateway::deflate::unpack;
-use crate::protocol::codes::Disconnect;
+use crate::gateway::deflate::decompress_message;
+use crate::protocol::codes::DisconnectCode;
 use crate::protocol::message::DATA_BYTES_MAX;
 
 mod header;
@@ -18,9 +18,9 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * DATA_BYTES_MAX;
 /// Most fragments of a message: real clients send one, and empty ones cost work without bytes.
 pub const FRAGMENTS_MAX: u32 = 256;
 /// So many bytes of packed messages count as a further command.
-const UNPACKED_UNIT: usize = 4096;
+const DECOMPRESSED_UNIT_BYTES: usize = 4096;
 /// Most units that may come out of one read: some milliseconds of work.
-const UNPACKED_MAX: u16 = 1024;
+const DECOMPRESSED_UNITS_MAX: u16 = 1024;
 /// Longest payload of a ping, pong or close, by the RFC.
 const CONTROL_BYTES_MAX: usize = 125;
 /// Longest header of a frame that is sent.
@@ -34,7 +34,7 @@ const PING: u8 = 9;
 const PONG: u8 = 10;
 
 /// The bit of a frame's first byte that says that a message is packed.
-const PACKED: u8 = 0x40;
+const COMPRESSED: u8 = 0x40;
 
 /// Why the gateway can't read on from a client. [`WsError::code`] is the close code for the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -58,7 +58,7 @@ impl WsError {
         match self {
             Self::Framing(_) => 1002,
             Self::NotUtf8 => 1007,
-            Self::TooBig => Disconnect::MessageTooBig.code(),
+            Self::TooBig => DisconnectCode::MessageTooBig.code(),
         }
     }
 }
@@ -96,18 +96,18 @@ pub type Decoder = SizedDecoder<MESSAGE_BYTES_MAX>;
 pub struct SizedDecoder<const BYTES_MAX: usize> {
     partial: Vec<u8>,
     /// Least number of bytes that the frame at the start of `partial` needs.
-    wanted: u32,
+    needed: u32,
     /// Whether the client may pack messages.
-    unpacks: bool,
-    /// How much the last bytes contained that were packed, in units of [`UNPACKED_UNIT`].
-    unpacked: u16,
+    compression_enabled: bool,
+    /// How much the last bytes contained that were packed, in units of [`DECOMPRESSED_UNIT_BYTES`].
+    decompressed_units: u16,
     fragments: Option<Box<Fragments>>,
 }
 
 #[derive(Debug)]
 struct Fragments {
     text: bool,
-    packed: bool,
+    compressed: bool,
     count: u32,
     bytes: Vec<u8>,
 }
@@ -117,44 +117,44 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
     const FRAGMENTS_MAX: u32 = FRAGMENTS_MAX * BYTES_MAX.div_ceil(MESSAGE_BYTES_MAX) as u32;
 
     /// A decoder for a client that may pack messages.
-    pub fn unpacking() -> Self {
-        Self { unpacks: true, ..Self::default() }
+    pub fn with_compression() -> Self {
+        Self { compression_enabled: true, ..Self::default() }
     }
 
-    /// Reads what arrived (unmasking it in place) and hands each message to `on`.
+    /// Reads what arrived (unmasking it in place) and hands each message to `on_message`.
     pub fn feed(
         &mut self,
-        arrived: &mut [u8],
-        on: impl FnMut(Incoming<'_>) -> Flow,
+        input: &mut [u8],
+        on_message: impl FnMut(Incoming<'_>) -> Flow,
     ) -> Result<(), WsError> {
         if self.partial.is_empty() {
-            let (used, wanted) = self.parse(arrived, on)?;
-            self.partial.extend_from_slice(&arrived[used..]);
-            self.wanted = wanted;
+            let (used, needed) = self.parse(input, on_message)?;
+            self.partial.extend_from_slice(&input[used..]);
+            self.needed = needed;
             return Ok(());
         }
-        self.partial.extend_from_slice(arrived);
-        if self.partial.len() < self.wanted as usize {
+        self.partial.extend_from_slice(input);
+        if self.partial.len() < self.needed as usize {
             return Ok(());
         }
         let mut bytes = std::mem::take(&mut self.partial);
-        let (used, wanted) = self.parse(&mut bytes, on)?;
+        let (used, needed) = self.parse(&mut bytes, on_message)?;
         if used < bytes.len() {
             bytes.drain(..used);
             self.partial = bytes;
         }
-        self.wanted = wanted;
+        self.needed = needed;
         Ok(())
     }
 
     /// How many commands the last bytes stand for, beside those in them. A client that packs its messages well costs
     /// this node more than what comes over the network, and has to pay for that.
-    pub fn further_commands(&self) -> u16 {
-        self.unpacked
+    pub fn decompression_cost(&self) -> u16 {
+        self.decompressed_units
     }
 
     /// Bytes that are kept of a frame or message that hasn't arrived in full.
-    pub fn held(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.partial.capacity() + self.fragments.as_ref().map_or(0, |f| f.bytes.capacity())
     }
 
@@ -162,18 +162,18 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
     fn parse(
         &mut self,
         bytes: &mut [u8],
-        mut on: impl FnMut(Incoming<'_>) -> Flow,
+        mut on_message: impl FnMut(Incoming<'_>) -> Flow,
     ) -> Result<(usize, u32), WsError> {
         let mut used = 0;
-        self.unpacked = 0;
+        self.decompressed_units = 0;
         loop {
             let rest = &mut bytes[used..];
             let header = match FrameHeader::parse(rest, BYTES_MAX)? {
                 Ok(header) => header,
-                Err(wanted) => return Ok((used, wanted as u32)),
+                Err(needed) => return Ok((used, needed as u32)),
             };
             self.check(&header)?;
-            let end = header.len + header.payload;
+            let end = header.len + header.payload_len;
             if rest.len() < end {
                 // No frame that passed the check comes near the type's greatest number.
                 return Ok((used, end as u32));
@@ -181,7 +181,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
             let payload = &mut rest[header.len..end];
             unmask(payload, header.mask);
             used += end;
-            if self.take(&header, payload, &mut on)? == Flow::Stop {
+            if self.handle_frame(&header, payload, &mut on_message)? == Flow::Stop {
                 return Ok((bytes.len(), 0));
             }
         }
@@ -190,37 +190,39 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
     /// Refuses a frame by its header, before its payload has come.
     fn check(&self, header: &FrameHeader) -> Result<(), WsError> {
         let control = header.opcode >= CLOSE;
-        if control && (!header.fin || header.payload > CONTROL_BYTES_MAX) {
+        if control && (!header.fin || header.payload_len > CONTROL_BYTES_MAX) {
             return Err(WsError::Framing("a control frame is fragmented or too long"));
         }
-        if header.packed && !(self.unpacks && matches!(header.opcode, TEXT | BINARY)) {
+        if header.compressed
+            && !(self.compression_enabled && matches!(header.opcode, TEXT | BINARY))
+        {
             return Err(WsError::Framing("reserved bits are set without an extension"));
         }
         match (header.opcode, &self.fragments) {
             (CONTINUATION, None) => Err(WsError::Framing("nothing to continue")),
             (TEXT | BINARY, Some(_)) => Err(WsError::Framing("a message inside another")),
-            (CONTINUATION, Some(so_far)) => {
-                let fits = so_far.bytes.len() + header.payload <= BYTES_MAX
-                    && so_far.count < Self::FRAGMENTS_MAX;
+            (CONTINUATION, Some(fragments)) => {
+                let fits = fragments.bytes.len() + header.payload_len <= BYTES_MAX
+                    && fragments.count < Self::FRAGMENTS_MAX;
                 if fits { Ok(()) } else { Err(WsError::TooBig) }
             }
-            (TEXT | BINARY, None) if header.payload > BYTES_MAX => Err(WsError::TooBig),
+            (TEXT | BINARY, None) if header.payload_len > BYTES_MAX => Err(WsError::TooBig),
             (TEXT | BINARY | CLOSE | PING | PONG, _) => Ok(()),
             _ => Err(WsError::Framing("unknown kind of frame")),
         }
     }
 
-    fn take(
+    fn handle_frame(
         &mut self,
         header: &FrameHeader,
         payload: &[u8],
-        on: &mut impl FnMut(Incoming<'_>) -> Flow,
+        on_message: &mut impl FnMut(Incoming<'_>) -> Flow,
     ) -> Result<Flow, WsError> {
         match header.opcode {
-            PING => Ok(on(Incoming::Ping(payload))),
-            PONG => Ok(on(Incoming::Pong)),
+            PING => Ok(on_message(Incoming::Ping(payload))),
+            PONG => Ok(on_message(Incoming::Pong)),
             CLOSE => {
-                on(Incoming::Close(close_code(payload)?));
+                on_message(Incoming::Close(close_code(payload)?));
                 Ok(Flow::Stop)
             }
             CONTINUATION => {
@@ -228,50 +230,52 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
                 message.bytes.extend_from_slice(payload);
                 message.count += 1;
                 if header.fin {
-                    let Fragments { text, packed, bytes, .. } = *message;
-                    return self.hand_over((text, packed), &bytes, on);
+                    let Fragments { text, compressed, bytes, .. } = *message;
+                    return self.emit_message((text, compressed), &bytes, on_message);
                 }
                 self.fragments = Some(message);
                 Ok(Flow::Continue)
             }
-            kind if header.fin => self.hand_over((kind == TEXT, header.packed), payload, on),
-            kind => {
-                let (text, packed) = (kind == TEXT, header.packed);
-                let message = Fragments { text, packed, count: 1, bytes: payload.to_vec() };
+            opcode if header.fin => {
+                self.emit_message((opcode == TEXT, header.compressed), payload, on_message)
+            }
+            opcode => {
+                let (text, compressed) = (opcode == TEXT, header.compressed);
+                let message = Fragments { text, compressed, count: 1, bytes: payload.to_vec() };
                 self.fragments = Some(Box::new(message));
                 Ok(Flow::Continue)
             }
         }
     }
 
-    fn hand_over(
+    fn emit_message(
         &mut self,
-        (text, packed): (bool, bool),
+        (text, compressed): (bool, bool),
         payload: &[u8],
-        on: &mut impl FnMut(Incoming<'_>) -> Flow,
+        on_message: &mut impl FnMut(Incoming<'_>) -> Flow,
     ) -> Result<Flow, WsError> {
-        if !packed {
-            return hand_over(text, payload, on);
+        if !compressed {
+            return emit(text, payload, on_message);
         }
-        let unpacked = unpack(payload, BYTES_MAX)?;
-        self.unpacked += (unpacked.len() / UNPACKED_UNIT) as u16;
-        if self.unpacked > UNPACKED_MAX {
+        let decompressed = decompress_message(payload, BYTES_MAX)?;
+        self.decompressed_units += (decompressed.len() / DECOMPRESSED_UNIT_BYTES) as u16;
+        if self.decompressed_units > DECOMPRESSED_UNITS_MAX {
             return Err(WsError::TooBig);
         }
-        hand_over(text, &unpacked, on)
+        emit(text, &decompressed, on_message)
     }
 }
 
-fn hand_over(
+fn emit(
     text: bool,
     payload: &[u8],
-    on: &mut impl FnMut(Incoming<'_>) -> Flow,
+    on_message: &mut impl FnMut(Incoming<'_>) -> Flow,
 ) -> Result<Flow, WsError> {
     if !text {
-        return Ok(on(Incoming::Binary(payload)));
+        return Ok(on_message(Incoming::Binary(payload)));
     }
     let text = std::str::from_utf8(payload).map_err(|_| WsError::NotUtf8)?;
-    Ok(on(Incoming::Text(text)))
+    Ok(on_message(Incoming::Text(text)))
 }
 
 fn close_code(payload: &[u8]) -> Result<u16, WsError> {
@@ -305,9 +309,9 @@ pub fn payload(frame: &[u8]) -> &[u8] {
     frame.get(head..).unwrap_or_default()
 }
 
-/// The beginning of a text frame. The last `end` bytes of its payload must follow.
-pub fn begin_text(payload: &[u8], end: usize) -> Bytes {
-    begin(TEXT, payload, end)
+/// The beginning of a text frame. The last `tail_len` bytes of its payload must follow.
+pub fn text_head(payload: &[u8], tail_len: usize) -> Bytes {
+    frame_head(TEXT, payload, tail_len)
 }
 
 /// The same as [`text`] for a message that isn't text.
@@ -315,9 +319,9 @@ pub fn binary(payload: &[u8]) -> Bytes {
     frame(BINARY, payload)
 }
 
-/// The same as [`begin_text`] for a message that isn't text.
-pub fn begin_binary(payload: &[u8], end: usize) -> Bytes {
-    begin(BINARY, payload, end)
+/// The same as [`text_head`] for a message that isn't text.
+pub fn binary_head(payload: &[u8], tail_len: usize) -> Bytes {
+    frame_head(BINARY, payload, tail_len)
 }
 
 /// The answer to a ping.
@@ -336,12 +340,12 @@ pub fn close(code: u16, reason: &str) -> Bytes {
 }
 
 fn frame(opcode: u8, payload: &[u8]) -> Bytes {
-    begin(opcode, payload, 0)
+    frame_head(opcode, payload, 0)
 }
 
-fn begin(opcode: u8, payload: &[u8], end: usize) -> Bytes {
+fn frame_head(opcode: u8, payload: &[u8], tail_len: usize) -> Bytes {
     let mut frame = BytesMut::with_capacity(HEADER_BYTES_MAX + payload.len());
-    put_header(&mut frame, opcode, payload.len() + end);
+    put_header(&mut frame, opcode, payload.len() + tail_len);
     frame.extend_from_slice(payload);
     frame.freeze()
 }
@@ -362,8 +366,8 @@ fn put_header(frame: &mut BytesMut, opcode: u8, payload: usize) {
 }
 
 /// A frame whose payload is packed.
-pub fn packed(is_text: bool, payload: &[u8]) -> Bytes {
-    frame(PACKED | if is_text { TEXT } else { BINARY }, payload)
+pub fn compressed(is_text: bool, payload: &[u8]) -> Bytes {
+    frame(COMPRESSED | if is_text { TEXT } else { BINARY }, payload)
 }
 
 #[cfg(test)]

@@ -10,37 +10,40 @@ use tokio::net::TcpStream;
 use tokio::time::{interval, sleep, timeout};
 
 /// Pause before the next try, as gateways in PHP make it.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two signs of life.
-const PING_PAUSE: Duration = Duration::from_secs(25);
+const PING_INTERVAL: Duration = Duration::from_secs(25);
 
 /// Stays connected for ever, because the Register lists a gateway only as long.
 pub(super) async fn announce(register: SocketAddr, node: SocketAddrV4, secret: String) {
-    let line = line(node, &secret);
-    let mut told = None;
+    let line = registration_line(node, &secret);
+    let mut last_reason = None;
     loop {
-        let Err(error) = stay(register, &line).await;
+        let Err(error) = stay_registered(register, &line).await;
         // One line of log for each reason.
         let reason = error.to_string();
-        if told.as_ref() != Some(&reason) {
+        if last_reason.as_ref() != Some(&reason) {
             tracing::warn!(%register, reason, "gatewayworker.not_registered");
-            told = Some(reason);
+            last_reason = Some(reason);
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-async fn stay(register: SocketAddr, line: &[u8]) -> io::Result<std::convert::Infallible> {
+async fn stay_registered(
+    register: SocketAddr,
+    line: &[u8],
+) -> io::Result<std::convert::Infallible> {
     let mut socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(register)).await??;
     socket.write_all(line).await?;
-    let (mut pings, mut unread) = (interval(PING_PAUSE), [0; 256]);
+    let (mut pings, mut discarded) = (interval(PING_INTERVAL), [0; 256]);
     // Both are cancel-safe.
     loop {
         tokio::select! {
             _ = pings.tick() => socket.write_all(b"{\"event\":\"ping\"}\n").await?,
-            read = socket.read(&mut unread) => if read? == 0 {
+            read = socket.read(&mut discarded) => if read? == 0 {
                 let reason = "the Register has ended the connection: is its `secretKey` that of `gatewayworker.secret`?";
                 return Err(io::Error::other(reason));
             },
@@ -48,7 +51,7 @@ async fn stay(register: SocketAddr, line: &[u8]) -> io::Result<std::convert::Inf
     }
 }
 
-fn line(node: SocketAddrV4, secret: &str) -> Vec<u8> {
+fn registration_line(node: SocketAddrV4, secret: &str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Announcement<'a> {
         event: &'static str,
@@ -69,11 +72,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_register_that_comes_back_is_told_again() {
+    async fn the_node_registers_again_after_a_disconnect() {
         let register = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let node = "10.0.0.1:1236".parse().expect("an address");
-        let told = announce(register.local_addr().expect("an address"), node, "s".to_owned());
-        let told = tokio::spawn(told);
+        let task = announce(register.local_addr().expect("an address"), node, "s".to_owned());
+        let task = tokio::spawn(task);
         for _ in 0..2 {
             let (socket, _) = register.accept().await.expect("a gateway");
             let mut lines = BufReader::new(socket).lines();
@@ -84,6 +87,6 @@ mod tests {
                 assert_eq!(line.as_deref(), Some(expected));
             }
         }
-        told.abort();
+        task.abort();
     }
 }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::directory::{Directory, Move};
-use super::keeping::Cluster;
+use super::backup::Cluster;
+use super::directory::{Directory, MemberChange};
 use crate::config::channels::{Channels, Namespace};
-use crate::delivery::event::{Ask, Event, Recover, Reply, Request, RequestId, ShardId};
-use crate::gateway::{Cause, Turnstile};
-use crate::mailbox::{Busy, CoreSender, ShardReceiver};
+use crate::delivery::event::{Event, Recover, Reply, Request, RequestId, RequestKind, ShardId};
+use crate::gateway::{AdmissionControl, Cause};
+use crate::mailbox::{Busy, EngineSender, ShardReceiver};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{ClientId, NodeId};
@@ -28,16 +28,16 @@ mod publish;
 mod tests;
 pub(super) mod text;
 
-pub(super) use publish::Unpublished;
+pub(super) use publish::PublishError;
 
 /// Subscriptions that may wait for an answer. The gateway's clients need room in the cores, too.
-const ASKED_MAX: usize = 1024;
+const IN_FLIGHT_MAX: usize = 1024;
 /// The tag that marks a publication of PHP, and its value.
-const MARK: (&str, &str) = ("from", "gatewayworker");
+const ORIGIN_TAG: (&str, &str) = ("from", "gatewayworker");
 
 /// The settings.
 #[derive(Debug, Clone)]
-pub struct Rooms {
+pub struct BridgeConfig {
     /// The namespace whose channels are groups.
     pub namespace: String,
     /// The options of all channels.
@@ -48,84 +48,85 @@ pub struct Rooms {
 
 /// The way to the cores, as a shard of the gateway has it.
 #[derive(Debug)]
-pub struct Way {
+pub struct BridgeContext {
     /// The shard's own number.
     pub shard: ShardId,
     /// Takes questions.
-    pub core: CoreSender,
+    pub state_machines: EngineSender,
     /// Brings answers and publications.
     pub mailbox: ShardReceiver,
     /// This node.
     pub node: NodeId,
     /// For display.
-    pub wall: WallClock,
+    pub wall_clock: WallClock,
     /// The first settings.
-    pub rooms: Rooms,
+    pub config: BridgeConfig,
 }
 
 /// A client that is to have a channel, or had it.
-type Seat = (Channel, u32);
+type Subscription = (Channel, u32);
 
 /// See the module.
 pub(super) struct Bridge {
     shard: ShardId,
-    core: CoreSender,
-    turnstile: Turnstile,
+    state_machines: EngineSender,
+    admission: AdmissionControl,
     node: NodeId,
     /// Where workers reach this node.
     address: SocketAddrV4,
-    wall: WallClock,
-    rooms: Rooms,
+    wall_clock: WallClock,
+    config: BridgeConfig,
     /// The nodes to which PHP sends.
     cluster: Cluster,
     /// The beginning of the ids of all clients here.
-    ids: u128,
+    id_prefix: u128,
     /// The clients that are to have each channel, and whether the cores have heard of it.
-    seats: HashMap<Channel, BTreeMap<u32, bool>>,
+    subscriptions: HashMap<Channel, BTreeMap<u32, bool>>,
     /// Seats of which the cores must hear: they are there now, or no more.
-    due: BTreeSet<Seat>,
+    dirty: BTreeSet<Subscription>,
     /// Seats that the cores have refused for now.
-    refused: BTreeSet<Seat>,
-    asked: HashMap<u64, Seat>,
-    number: u64,
+    rejected: BTreeSet<Subscription>,
+    in_flight: HashMap<u64, Subscription>,
+    last_request: u64,
     /// Answers to the cores, for which they had no room.
-    untold: VecDeque<Event>,
+    unsent_replies: VecDeque<Event>,
 }
 
 impl Bridge {
-    /// `address`: where workers reach this node. `turnstile`: logs and counts what other clients miss.
+    /// `address`: where workers reach this node. `admission`: logs and counts what other clients miss.
     pub(super) fn new(
-        way: Way,
+        context: BridgeContext,
         address: SocketAddrV4,
-        turnstile: Turnstile,
+        admission: AdmissionControl,
     ) -> (Self, ShardReceiver) {
-        let Way { shard, core, mailbox, node, wall, rooms } = way;
+        let BridgeContext { shard, state_machines, mailbox, node, wall_clock, config } = context;
         // An id ends with the one that PHP knows. What comes before it tells the starts of a node apart.
-        let start = u128::from(rand::random::<u64>() >> 16) << 80;
-        let place = u128::from(address.ip().to_bits()) << 48 | u128::from(address.port()) << 32;
+        let random_bits = u128::from(rand::random::<u64>() >> 16) << 80;
+        let address_bits =
+            u128::from(address.ip().to_bits()) << 48 | u128::from(address.port()) << 32;
         let bridge = Self {
             shard,
-            core,
-            turnstile,
+            state_machines,
+            admission,
             node,
             address,
-            wall,
-            rooms,
+            wall_clock,
+            config,
             cluster: Cluster::default(),
-            ids: start | place,
-            seats: HashMap::new(),
-            due: BTreeSet::new(),
-            refused: BTreeSet::new(),
-            asked: HashMap::new(),
-            number: 0,
-            untold: VecDeque::new(),
+            id_prefix: random_bits | address_bits,
+            subscriptions: HashMap::new(),
+            dirty: BTreeSet::new(),
+            rejected: BTreeSet::new(),
+            in_flight: HashMap::new(),
+            last_request: 0,
+            unsent_replies: VecDeque::new(),
         };
         (bridge, mailbox)
     }
 
     /// Goes by other settings.
-    pub(super) fn set_rooms(&mut self, rooms: Rooms) {
-        self.rooms = rooms;
+    pub(super) fn set_config(&mut self, config: BridgeConfig) {
+        self.config = config;
     }
 
     pub(super) fn set_cluster(&mut self, cluster: Cluster) {
@@ -133,176 +134,196 @@ impl Bridge {
     }
 
     /// Whether it is this node that publishes what PHP sends for a channel.
-    pub(super) fn publishes(&self, channel: &Channel) -> bool {
+    pub(super) fn is_publisher(&self, channel: &Channel) -> bool {
         self.cluster.publisher(channel) == Some(self.address)
     }
 
     /// The id by which the cores and the server API know a client.
-    fn id(&self, client: u32) -> ClientId {
-        ClientId(self.ids | u128::from(client))
+    fn client_id(&self, client: u32) -> ClientId {
+        ClientId(self.id_prefix | u128::from(client))
     }
 
     /// The channel of a group.
-    pub(super) fn room(&self, group: &[u8]) -> Option<Channel> {
+    pub(super) fn group_channel(&self, group: &[u8]) -> Option<Channel> {
         let group = std::str::from_utf8(group).ok()?;
-        Channel::parse(&format!("{}:{group}", self.rooms.namespace)).ok()
+        Channel::parse(&format!("{}:{group}", self.config.namespace)).ok()
     }
 
     /// Follows what has changed in the directory.
-    pub(super) fn follow(&mut self, directory: &mut Directory) {
-        let [users, groups] = directory.take_moves();
-        for Move { client, name, here } in groups {
-            self.seat(self.room(&name), client, here);
+    pub(super) fn apply_changes(&mut self, directory: &mut Directory) {
+        let [users, groups] = directory.take_member_changes();
+        for MemberChange { client, name, added } in groups {
+            self.set_subscribed(self.group_channel(&name), client, added);
         }
-        for Move { client, name, here } in users {
-            self.seat(inbox(&name), client, here);
-            self.show_anew(directory, client);
+        for MemberChange { client, name, added } in users {
+            self.set_subscribed(inbox(&name), client, added);
+            self.refresh_presence(directory, client);
         }
-        self.ask(directory);
+        self.flush(directory);
     }
 
-    fn seat(&mut self, channel: Option<Channel>, client: u32, here: bool) {
+    fn set_subscribed(&mut self, channel: Option<Channel>, client: u32, added: bool) {
         // Other names have no channel, and publishers to them are told so.
         let Some(channel) = channel else { return };
-        let seat = (channel.clone(), client);
-        if here {
+        let subscription = (channel.clone(), client);
+        if added {
             // The cores may not have heard yet that an earlier seat is gone.
-            let told = self.due.contains(&seat);
-            self.seats.entry(channel).or_default().insert(client, told);
-            self.due.insert(seat);
+            let synced = self.dirty.contains(&subscription);
+            self.subscriptions.entry(channel).or_default().insert(client, synced);
+            self.dirty.insert(subscription);
             return;
         }
-        let Some(clients) = self.seats.get_mut(&channel) else { return };
-        let told = clients.remove(&client);
+        let Some(clients) = self.subscriptions.get_mut(&channel) else { return };
+        let synced = clients.remove(&client);
         if clients.is_empty() {
-            self.seats.remove(&channel);
+            self.subscriptions.remove(&channel);
         }
-        match told {
-            Some(true) => self.due.insert(seat),
-            _ => self.due.remove(&seat),
+        match synced {
+            Some(true) => self.dirty.insert(subscription),
+            _ => self.dirty.remove(&subscription),
         };
     }
 
     /// Where others see who is in a room, they must see the client's present user.
-    fn show_anew(&mut self, directory: &Directory, client: u32) {
-        let shown = self.rooms.channels.namespaces.get(&self.rooms.namespace).is_some_and(is_shown);
-        if shown {
-            let rooms = directory.groups(client).filter_map(|group| self.room(group));
-            let seats: Vec<Seat> = rooms.map(|room| (room, client)).collect();
-            self.due.extend(seats);
+    fn refresh_presence(&mut self, directory: &Directory, client: u32) {
+        let exposed = self
+            .config
+            .channels
+            .namespaces
+            .get(&self.config.namespace)
+            .is_some_and(exposes_members);
+        if exposed {
+            let channels = directory.groups(client).filter_map(|group| self.group_channel(group));
+            let subscriptions: Vec<Subscription> =
+                channels.map(|channel| (channel, client)).collect();
+            self.dirty.extend(subscriptions);
         }
     }
 
     /// Tells the cores what they must hear, as far as they have room.
-    pub(super) fn ask(&mut self, directory: &Directory) {
-        self.tell_rest();
-        while self.untold.is_empty()
-            && self.asked.len() < ASKED_MAX
-            && let Some(seat) = self.due.pop_first()
+    pub(super) fn flush(&mut self, directory: &Directory) {
+        self.flush_replies();
+        while self.unsent_replies.is_empty()
+            && self.in_flight.len() < IN_FLIGHT_MAX
+            && let Some(subscription) = self.dirty.pop_first()
         {
-            if self.tell_of(&seat, directory).is_err() {
-                self.due.insert(seat);
+            if self.sync_subscription(&subscription, directory).is_err() {
+                self.dirty.insert(subscription);
                 return;
             }
         }
     }
 
-    fn tell_of(&mut self, seat: &Seat, directory: &Directory) -> Result<(), Busy> {
-        let (channel, client) = (&seat.0, seat.1);
-        let is_there = self.seats.get(channel).is_some_and(|it| it.contains_key(&client));
-        if !is_there {
-            let ask = Ask::Unsubscribe { client: self.id(client) };
-            return self.push(0, channel, ChannelOptions::default(), ask);
+    fn sync_subscription(
+        &mut self,
+        subscription: &Subscription,
+        directory: &Directory,
+    ) -> Result<(), Busy> {
+        let (channel, client) = (&subscription.0, subscription.1);
+        let is_subscribed =
+            self.subscriptions.get(channel).is_some_and(|it| it.contains_key(&client));
+        if !is_subscribed {
+            let kind = RequestKind::Unsubscribe { client: self.client_id(client) };
+            return self.try_send(0, channel, ChannelOptions::default(), kind);
         }
-        let Some(namespace) = self.rooms.channels.of(channel) else {
-            self.refused.insert(seat.clone());
+        let Some(namespace) = self.config.channels.of(channel) else {
+            self.rejected.insert(subscription.clone());
             return Ok(());
         };
-        let info = is_shown(namespace).then(|| ClientInfo {
+        let info = exposes_members(namespace).then(|| ClientInfo {
             user: directory.user(client).map_or("".into(), |user| lossy(user)),
-            client: self.id(client),
+            client: self.client_id(client),
             conn_info: Bytes::new(),
             chan_info: Bytes::new(),
         });
-        let ask = Ask::Subscribe { client: self.id(client), info, recover: Recover::No };
-        let number = self.number + 1;
-        self.push(number, channel, namespace.options(), ask)?;
-        self.number = number;
-        self.asked.insert(number, seat.clone());
-        if let Some(told) = self.seats.get_mut(channel).and_then(|it| it.get_mut(&client)) {
-            *told = true;
+        let kind =
+            RequestKind::Subscribe { client: self.client_id(client), info, recover: Recover::No };
+        let request_number = self.last_request + 1;
+        self.try_send(request_number, channel, namespace.options(), kind)?;
+        self.last_request = request_number;
+        self.in_flight.insert(request_number, subscription.clone());
+        if let Some(synced) = self.subscriptions.get_mut(channel).and_then(|it| it.get_mut(&client))
+        {
+            *synced = true;
         }
         Ok(())
     }
 
-    fn push(
+    fn try_send(
         &self,
-        number: u64,
+        request_number: u64,
         channel: &Channel,
         options: ChannelOptions,
-        ask: Ask,
+        kind: RequestKind,
     ) -> Result<(), Busy> {
-        self.core.try_push(self.request(number, channel.clone(), options, ask))
+        self.state_machines.try_push(self.request(request_number, channel.clone(), options, kind))
     }
 
-    fn request(&self, number: u64, channel: Channel, options: ChannelOptions, ask: Ask) -> Event {
-        let id = RequestId { shard: self.shard, number };
-        Event::Request(Request { id, channel, options, ask })
+    fn request(
+        &self,
+        request_number: u64,
+        channel: Channel,
+        options: ChannelOptions,
+        kind: RequestKind,
+    ) -> Event {
+        let id = RequestId { shard: self.shard, number: request_number };
+        Event::Request(Request { id, channel, options, kind })
     }
 
     /// Tells the cores something that they must not miss.
-    pub(super) fn tell(&mut self, channel: Channel, ask: Ask) {
-        self.untold.push_back(self.request(0, channel, ChannelOptions::default(), ask));
-        self.tell_rest();
+    pub(super) fn send_reply(&mut self, channel: Channel, kind: RequestKind) {
+        self.unsent_replies.push_back(self.request(0, channel, ChannelOptions::default(), kind));
+        self.flush_replies();
     }
 
-    fn tell_rest(&mut self) {
-        while let Some(Event::Request(request)) = self.untold.front() {
-            if self.core.try_push(Event::Request(request.clone())).is_err() {
+    fn flush_replies(&mut self) {
+        while let Some(Event::Request(request)) = self.unsent_replies.front() {
+            if self.state_machines.try_push(Event::Request(request.clone())).is_err() {
                 return;
             }
-            self.untold.pop_front();
+            self.unsent_replies.pop_front();
         }
     }
 
     /// Takes an answer of the cores. Returns why a message couldn't be published.
-    pub(super) fn answered(&mut self, number: u64, reply: &Reply) -> Option<ErrorCode> {
+    pub(super) fn handle_reply(&mut self, request_number: u64, reply: &Reply) -> Option<ErrorCode> {
         let Reply::Failed(code) = reply else {
-            self.asked.remove(&number);
+            self.in_flight.remove(&request_number);
             return None;
         };
-        let Some(seat) = self.asked.remove(&number) else { return Some(*code) };
-        self.refused.insert(seat);
+        let Some(subscription) = self.in_flight.remove(&request_number) else { return Some(*code) };
+        self.rejected.insert(subscription);
         None
     }
 
     /// Asks again for what the cores have refused. To be called now and then.
-    pub(super) fn try_again(&mut self, directory: &Directory) {
+    pub(super) fn retry_rejected(&mut self, directory: &Directory) {
         // The cores have heard of the clients that have gone meanwhile.
-        let refused = std::mem::take(&mut self.refused).into_iter();
-        self.due.extend(refused.filter(|(channel, client)| {
-            self.seats.get(channel).is_some_and(|clients| clients.contains_key(client))
+        let rejected = std::mem::take(&mut self.rejected).into_iter();
+        self.dirty.extend(rejected.filter(|(channel, client)| {
+            self.subscriptions.get(channel).is_some_and(|clients| clients.contains_key(client))
         }));
-        self.ask(directory);
+        self.flush(directory);
     }
 
     /// The clients that have a channel.
-    pub(super) fn clients(&self, channel: &Channel) -> Vec<u32> {
-        self.seats.get(channel).into_iter().flat_map(BTreeMap::keys).copied().collect()
+    pub(super) fn subscribers(&self, channel: &Channel) -> Vec<u32> {
+        self.subscriptions.get(channel).into_iter().flat_map(BTreeMap::keys).copied().collect()
     }
 
     /// The cores have ended all subscriptions to a channel, because they can't continue it.
-    pub(super) fn lose(&mut self, channel: &Channel) {
-        self.due.extend(self.clients(channel).into_iter().map(|client| (channel.clone(), client)));
+    pub(super) fn resubscribe(&mut self, channel: &Channel) {
+        self.dirty
+            .extend(self.subscribers(channel).into_iter().map(|client| (channel.clone(), client)));
     }
 
     /// Messages of the cores were lost, and nobody knows which.
-    pub(super) fn lose_all(&mut self) {
-        let lost = "this node is too busy: clients of GatewayWorker miss publications of others";
-        self.turnstile.note(Cause::Busy, || lost.to_owned());
-        self.asked.clear();
-        let seats = self.seats.iter();
-        self.due.extend(seats.flat_map(|(channel, clients)| {
+    pub(super) fn resubscribe_all(&mut self) {
+        let reason = "this node is too busy: clients of GatewayWorker miss publications of others";
+        self.admission.record_refusal(Cause::Busy, || reason.to_owned());
+        self.in_flight.clear();
+        let subscriptions = self.subscriptions.iter();
+        self.dirty.extend(subscriptions.flat_map(|(channel, clients)| {
             clients.keys().map(|client| (channel.clone(), *client))
         }));
     }
@@ -314,11 +335,11 @@ pub(super) fn inbox(user: &[u8]) -> Option<Channel> {
 }
 
 /// Whether PHP has sent the message to the members of the group already.
-pub(super) fn is_known(message: &Message) -> bool {
-    message.tags.get(MARK.0).is_some_and(|from| from == MARK.1)
+pub(super) fn is_from_php(message: &Message) -> bool {
+    message.tags.get(ORIGIN_TAG.0).is_some_and(|from| from == ORIGIN_TAG.1)
 }
 
-fn is_shown(namespace: &Namespace) -> bool {
+fn exposes_members(namespace: &Namespace) -> bool {
     namespace.presence || namespace.join_leave
 }
 

@@ -6,18 +6,18 @@ use std::rc::Rc;
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use super::php::graph::Unreadable;
+use super::php::graph::ParseError;
 use super::php::merge::merge;
 use super::request::{ClientChange, Recipients};
 
-mod answers;
 mod index;
+mod responses;
 #[cfg(test)]
 mod tests;
 
-pub(super) use answers::PhpAnswer;
 use index::Index;
-pub(super) use index::{Move, Turn};
+pub(super) use index::{MemberChange, NameChange};
+pub(super) use responses::PhpResponse;
 
 /// Longest name of a user or group.
 pub const NAME_BYTES_MAX: usize = 1024;
@@ -30,25 +30,25 @@ pub const SESSION_BYTES_MAX: usize = 1024 * 1024;
 pub(super) type Name = Rc<[u8]>;
 
 /// The numbers of clients. Most messages are for one.
-pub(super) type Numbers = SmallVec<[u32; 4]>;
+pub(super) type ClientList = SmallVec<[u32; 4]>;
 
 /// A change that doesn't take place. The log tells it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub(super) enum RefusedChange {
+pub(super) enum ChangeError {
     #[error("a user or group has an empty name, or the name 0")]
-    NoName,
+    EmptyName,
     #[error("a user or group has a name of {0} bytes: at most {NAME_BYTES_MAX} are allowed")]
-    LongName(usize),
+    NameTooLong(usize),
     #[error("a client would be in more than {GROUPS_MAX} groups")]
-    Groups,
+    TooManyGroups,
     #[error("a session has {0} bytes: at most {SESSION_BYTES_MAX} are allowed")]
-    LongSession(usize),
+    SessionTooLarge(usize),
     #[error("a session can't be updated: {0}")]
-    Session(#[from] Unreadable),
+    InvalidSession(#[from] ParseError),
 }
 
 #[derive(Debug, Default)]
-struct ListedClient {
+struct ClientEntry {
     user: Option<Name>,
     groups: BTreeSet<Name>,
     /// A serialized array; empty = none yet.
@@ -58,7 +58,7 @@ struct ListedClient {
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    clients: BTreeMap<u32, ListedClient>,
+    clients: BTreeMap<u32, ClientEntry>,
     /// The clients of each user.
     users: Index,
     /// The members of each group.
@@ -68,12 +68,12 @@ pub(super) struct Directory {
 impl Directory {
     /// Adds a client with a number that no other has.
     pub(super) fn add(&mut self, client: u32) {
-        self.clients.insert(client, ListedClient::default());
+        self.clients.insert(client, ClientEntry::default());
     }
 
     /// Forgets a client, and returns its last session.
     pub(super) fn remove(&mut self, client: u32) -> Option<Box<[u8]>> {
-        let ListedClient { user, groups, session } = self.clients.remove(&client)?;
+        let ClientEntry { user, groups, session } = self.clients.remove(&client)?;
         if let Some(user) = user {
             self.users.remove(&user, client);
         }
@@ -83,26 +83,26 @@ impl Directory {
         Some(session)
     }
 
-    /// Notes who gets or loses a user or a group from now on, for [`Directory::take_moves`].
-    pub(super) fn watch(&mut self) {
-        self.users.watch();
-        self.groups.watch();
+    /// Notes who gets or loses a user or a group from now on, for [`Directory::take_member_changes`].
+    pub(super) fn track_members(&mut self) {
+        self.users.track_members();
+        self.groups.track_members();
     }
 
     /// The clients that got or lost a user, or joined or left a group, since the last call.
-    pub(super) fn take_moves(&mut self) -> [Vec<Move>; 2] {
-        [self.users.take_moves(), self.groups.take_moves()]
+    pub(super) fn take_member_changes(&mut self) -> [Vec<MemberChange>; 2] {
+        [self.users.take_member_changes(), self.groups.take_member_changes()]
     }
 
-    /// Notes which users and groups have clients from now on, for [`Directory::take_turns`]. With `false`, no more.
-    pub(super) fn watch_names(&mut self, on: bool) {
-        self.users.watch_names(on);
-        self.groups.watch_names(on);
+    /// Notes which users and groups have clients from now on, for [`Directory::take_name_changes`]. With `false`, no more.
+    pub(super) fn track_names(&mut self, enabled: bool) {
+        self.users.track_names(enabled);
+        self.groups.track_names(enabled);
     }
 
     /// The users and groups that got their first client or lost their last one since the last call.
-    pub(super) fn take_turns(&mut self) -> [Vec<Turn>; 2] {
-        [self.users.take_turns(), self.groups.take_turns()]
+    pub(super) fn take_name_changes(&mut self) -> [Vec<NameChange>; 2] {
+        [self.users.take_name_changes(), self.groups.take_name_changes()]
     }
 
     /// The client's user.
@@ -115,7 +115,7 @@ impl Directory {
         self.clients.get(&client).into_iter().flat_map(|client| &client.groups)
     }
 
-    pub(super) fn has(&self, client: u32) -> bool {
+    pub(super) fn contains(&self, client: u32) -> bool {
         self.clients.contains_key(&client)
     }
 
@@ -125,47 +125,43 @@ impl Directory {
     }
 
     /// Changes a client. Nothing happens if it isn't there: it may have gone meanwhile.
-    pub(super) fn change(
-        &mut self,
-        number: u32,
-        change: ClientChange<'_>,
-    ) -> Result<(), RefusedChange> {
-        let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
+    pub(super) fn change(&mut self, id: u32, change: ClientChange<'_>) -> Result<(), ChangeError> {
+        let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
         match change {
             ClientChange::BindUser(user) => {
-                let user = name(user)?;
+                let user = validate_name(user)?;
                 if client.user.as_ref() == Some(&user) {
                     return Ok(());
                 }
-                if let Some(before) = client.user.replace(user.clone()) {
-                    self.users.remove(&before, number);
+                if let Some(previous) = client.user.replace(user.clone()) {
+                    self.users.remove(&previous, id);
                 }
-                self.users.add(user, number);
+                self.users.add(user, id);
             }
             ClientChange::UnbindUser => {
-                if let Some(before) = client.user.take() {
-                    self.users.remove(&before, number);
+                if let Some(previous) = client.user.take() {
+                    self.users.remove(&previous, id);
                 }
             }
             ClientChange::Join(group) => {
-                let group = name(group)?;
+                let group = validate_name(group)?;
                 if client.groups.len() >= GROUPS_MAX && !client.groups.contains(&group) {
-                    return Err(RefusedChange::Groups);
+                    return Err(ChangeError::TooManyGroups);
                 }
-                let group = self.groups.shared(group);
+                let group = self.groups.intern(group);
                 client.groups.insert(group.clone());
-                self.groups.add(group, number);
+                self.groups.add(group, id);
             }
             ClientChange::Leave(group) => {
                 if let Some(group) = client.groups.take(group) {
-                    self.groups.remove(&group, number);
+                    self.groups.remove(&group, id);
                 }
             }
-            ClientChange::SetSession(session) => client.session = checked(session)?.into(),
+            ClientChange::SetSession(session) => client.session = validate_session(session)?.into(),
             ClientChange::UpdateSession(new) => {
                 client.session = match client.session.is_empty() {
-                    true => checked(new)?.into(),
-                    false => checked(&merge(&client.session, new)?)?.into(),
+                    true => validate_session(new)?.into(),
+                    false => validate_session(&merge(&client.session, new)?)?.into(),
                 }
             }
         }
@@ -182,42 +178,44 @@ impl Directory {
     }
 
     /// The clients that get a message. A client that is in two of the groups is there twice.
-    pub(super) fn audience(&self, audience: &Recipients) -> Numbers {
-        let other = |except: &[u32]| {
+    pub(super) fn recipients(&self, subscribers: &Recipients) -> ClientList {
+        let excluding = |except: &[u32]| {
             let except: BTreeSet<u32> = except.iter().copied().collect();
             move |client: &u32| !except.contains(client)
         };
-        match audience {
-            Recipients::One(client) => self.has(*client).then_some(*client).into_iter().collect(),
+        match subscribers {
+            Recipients::One(client) => {
+                self.contains(*client).then_some(*client).into_iter().collect()
+            }
             Recipients::All { except } => {
-                self.clients.keys().copied().filter(other(except)).collect()
+                self.clients.keys().copied().filter(excluding(except)).collect()
             }
             Recipients::Listed(listed) => {
-                listed.iter().copied().filter(|client| self.has(*client)).collect()
+                listed.iter().copied().filter(|client| self.contains(*client)).collect()
             }
             Recipients::Users(users) => {
-                users.iter().flat_map(|user| self.users.of(user.as_ref())).collect()
+                users.iter().flat_map(|user| self.users.clients(user.as_ref())).collect()
             }
             Recipients::Groups { groups, except } => {
-                let members = groups.iter().flat_map(|group| self.groups.of(group.as_ref()));
-                members.filter(other(except)).collect()
+                let members = groups.iter().flat_map(|group| self.groups.clients(group.as_ref()));
+                members.filter(excluding(except)).collect()
             }
         }
     }
 }
 
 /// PHP takes "0" for empty, too.
-fn name(name: &[u8]) -> Result<Name, RefusedChange> {
+fn validate_name(name: &[u8]) -> Result<Name, ChangeError> {
     match name {
-        b"" | b"0" => Err(RefusedChange::NoName),
-        long if long.len() > NAME_BYTES_MAX => Err(RefusedChange::LongName(long.len())),
+        b"" | b"0" => Err(ChangeError::EmptyName),
+        long if long.len() > NAME_BYTES_MAX => Err(ChangeError::NameTooLong(long.len())),
         name => Ok(name.into()),
     }
 }
 
-fn checked(session: &[u8]) -> Result<&[u8], RefusedChange> {
+fn validate_session(session: &[u8]) -> Result<&[u8], ChangeError> {
     match session.len() {
         0..=SESSION_BYTES_MAX => Ok(session),
-        long => Err(RefusedChange::LongSession(long)),
+        long => Err(ChangeError::SessionTooLarge(long)),
     }
 }

@@ -8,7 +8,7 @@ use thiserror::Error;
 /// Longest frame. Workers drop a connection over which a longer one comes.
 pub const FRAME_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// Bytes of the head.
-pub(super) const HEAD_BYTES: usize = 28;
+pub(super) const HEADER_BYTES: usize = 28;
 
 /// The commands that are events for workers.
 pub(super) const ON_CONNECT: u8 = 1;
@@ -17,18 +17,18 @@ pub(super) const ON_CLOSE: u8 = 4;
 pub(super) const PING: u8 = 201;
 pub(super) const ON_WEBSOCKET_CONNECT: u8 = 205;
 /// The place of the command in a frame.
-const COMMAND: usize = 4;
+const COMMAND_OFFSET: usize = 4;
 
 /// The flag of a body that is bytes as they are. Without it, the body is a value as PHP's `serialize` writes it.
-const PLAIN: u8 = 1;
+const FLAG_RAW: u8 = 1;
 /// The flag of a body that is framed for the client already.
-const FRAMED: u8 = 2;
+const FLAG_FRAMED: u8 = 2;
 
 /// Why a connection with PHP can't go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PhpFrameError {
     /// The length in the head.
-    #[error("a frame of {0} bytes: frames have {HEAD_BYTES} to {FRAME_BYTES_MAX}")]
+    #[error("a frame of {0} bytes: frames have {HEADER_BYTES} to {FRAME_BYTES_MAX}")]
     Length(usize),
     /// The length of `ext`.
     #[error("`ext` has {0} bytes, more than the frame has room for")]
@@ -37,11 +37,11 @@ pub enum PhpFrameError {
 
 /// The form of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum BodyFormat {
     /// Bytes as they are.
-    Plain,
+    Raw,
     /// A value as PHP's `serialize` writes it.
-    Value,
+    Serialized,
     /// Bytes that go to the client's socket as they are.
     Framed,
 }
@@ -52,7 +52,7 @@ pub(super) struct Frame<'a> {
     pub(super) command: u8,
     /// The number of the client that it is about.
     pub(super) client: u32,
-    pub(super) form: Form,
+    pub(super) format: BodyFormat,
     pub(super) ext: &'a [u8],
     pub(super) body: &'a [u8],
 }
@@ -63,25 +63,31 @@ impl<'a> Frame<'a> {
         let Some(length) = bytes.first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes(*length) as usize;
         match length {
-            HEAD_BYTES..=FRAME_BYTES_MAX => Ok(Some(length)),
+            HEADER_BYTES..=FRAME_BYTES_MAX => Ok(Some(length)),
             _ => Err(PhpFrameError::Length(length)),
         }
     }
 
     /// Reads a whole frame.
-    pub(super) fn read(bytes: &'a [u8]) -> Result<Self, PhpFrameError> {
-        let short = PhpFrameError::Length(bytes.len());
-        let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>().ok_or(short)?;
-        let number =
-            |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-        let ext = number(24) as usize;
-        let (ext, body) = rest.split_at_checked(ext).ok_or(PhpFrameError::Ext(ext))?;
-        let form = match head[21] {
-            flags if flags & FRAMED != 0 => Form::Framed,
-            flags if flags & PLAIN != 0 => Form::Plain,
-            _ => Form::Value,
+    pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, PhpFrameError> {
+        let too_short = PhpFrameError::Length(bytes.len());
+        let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(too_short)?;
+        let u32_at = |offset: usize| {
+            u32::from_be_bytes([
+                header[offset],
+                header[offset + 1],
+                header[offset + 2],
+                header[offset + 3],
+            ])
         };
-        Ok(Self { command: head[COMMAND], client: number(17), form, ext, body })
+        let ext = u32_at(24) as usize;
+        let (ext, body) = rest.split_at_checked(ext).ok_or(PhpFrameError::Ext(ext))?;
+        let format = match header[21] {
+            flags if flags & FLAG_FRAMED != 0 => BodyFormat::Framed,
+            flags if flags & FLAG_RAW != 0 => BodyFormat::Raw,
+            _ => BodyFormat::Serialized,
+        };
+        Ok(Self { command: header[COMMAND_OFFSET], client: u32_at(17), format, ext, body })
     }
 }
 
@@ -89,7 +95,7 @@ impl<'a> Frame<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ClientOrigin {
     /// The address at which workers reach this node. It is a part of each client's id.
-    pub(super) node: SocketAddrV4,
+    pub(super) node_address: SocketAddrV4,
     /// The port to which the client connected.
     pub(super) port: u16,
     /// The client's own address.
@@ -100,22 +106,28 @@ pub(super) struct ClientOrigin {
 
 impl ClientOrigin {
     /// An event for a worker. `ext` is the client's session.
-    pub(super) fn event(&self, command: u8, form: Form, ext: &[u8], body: &[u8]) -> Bytes {
+    pub(super) fn encode_event(
+        &self,
+        command: u8,
+        format: BodyFormat,
+        ext: &[u8],
+        body: &[u8],
+    ) -> Bytes {
         let from = match self.from.ip().to_canonical() {
             std::net::IpAddr::V4(ip) => ip,
             // The head has no room for it.
             std::net::IpAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
         };
-        let length = HEAD_BYTES + ext.len() + body.len();
+        let length = HEADER_BYTES + ext.len() + body.len();
         let mut frame = BytesMut::with_capacity(length);
         frame.put_u32(length as u32);
         frame.put_u8(command);
-        frame.put_slice(&self.node.ip().octets());
-        frame.put_u16(self.node.port());
+        frame.put_slice(&self.node_address.ip().octets());
+        frame.put_u16(self.node_address.port());
         frame.put_slice(&from.octets());
         frame.put_u16(self.from.port());
         frame.put_u32(self.client);
-        frame.put_u8(if form == Form::Plain { PLAIN } else { 0 });
+        frame.put_u8(if format == BodyFormat::Raw { FLAG_RAW } else { 0 });
         frame.put_u16(self.port);
         frame.put_u32(ext.len() as u32);
         frame.put_slice(ext);
@@ -125,14 +137,14 @@ impl ClientOrigin {
 }
 
 /// Whether an event is the last one of its client.
-pub(super) fn is_last(event: &[u8]) -> bool {
-    event.get(COMMAND) == Some(&ON_CLOSE)
+pub(super) fn is_close_event(event: &[u8]) -> bool {
+    event.get(COMMAND_OFFSET) == Some(&ON_CLOSE)
 }
 
 /// A frame as PHP writes it, for tests.
 #[cfg(test)]
-pub(super) fn sent(command: u8, client: u32, flags: u8, ext: &[u8], body: &[u8]) -> Vec<u8> {
-    let length = (HEAD_BYTES + ext.len() + body.len()) as u32;
+pub(super) fn php_frame(command: u8, client: u32, flags: u8, ext: &[u8], body: &[u8]) -> Vec<u8> {
+    let length = (HEADER_BYTES + ext.len() + body.len()) as u32;
     let mut frame = length.to_be_bytes().to_vec();
     frame.push(command);
     frame.extend([0; 12]);
@@ -150,34 +162,38 @@ mod tests {
     #[test]
     fn an_event_has_the_layout_that_workers_read() {
         let origin = ClientOrigin {
-            node: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 7), 0x0b54),
+            node_address: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 7), 0x0b54),
             port: 8282,
             from: "192.168.1.2:50000".parse().expect("an address"),
             client: 0x0102_0304,
         };
         let golden = b"\x00\x00\x00\x26\x03\x0a\x00\x00\x07\x0b\x54\xc0\xa8\x01\x02\xc3\x50\
             \x01\x02\x03\x04\x01\x20\x5a\x00\x00\x00\x06a:0:{}text";
-        assert_eq!(origin.event(3, Form::Plain, b"a:0:{}", b"text"), golden[..]);
-        let of_six =
-            ClientOrigin { from: "[2001:db8::1]:7".parse().expect("an address"), ..origin };
-        assert_eq!(of_six.event(1, Form::Plain, b"", b"")[11..17], [0, 0, 0, 0, 0, 7]);
+        assert_eq!(origin.encode_event(3, BodyFormat::Raw, b"a:0:{}", b"text"), golden[..]);
+        let ipv6 = ClientOrigin { from: "[2001:db8::1]:7".parse().expect("an address"), ..origin };
+        assert_eq!(ipv6.encode_event(1, BodyFormat::Raw, b"", b"")[11..17], [0, 0, 0, 0, 0, 7]);
         let mapped =
             ClientOrigin { from: "[::ffff:1.2.3.4]:7".parse().expect("an address"), ..origin };
-        assert_eq!(mapped.event(1, Form::Plain, b"", b"")[11..15], [1, 2, 3, 4]);
+        assert_eq!(mapped.encode_event(1, BodyFormat::Raw, b"", b"")[11..15], [1, 2, 3, 4]);
     }
 
     #[test]
-    fn a_frame_is_read_as_php_writes_it() {
+    fn a_frame_from_php_is_parsed() {
         let golden = b"\x00\x00\x00\x24\x05\0\0\0\0\0\0\0\0\0\0\0\0\x00\x00\x00\x2a\x01\0\0\
             \x00\x00\x00\x03extHello";
-        assert_eq!(sent(5, 42, 1, b"ext", b"Hello"), golden);
+        assert_eq!(php_frame(5, 42, 1, b"ext", b"Hello"), golden);
         assert_eq!(Frame::length(&golden[..3]), Ok(None));
         assert_eq!(Frame::length(golden), Ok(Some(golden.len())));
         let frame =
-            Frame { command: 5, client: 42, form: Form::Plain, ext: b"ext", body: b"Hello" };
-        assert_eq!(Frame::read(golden), Ok(frame));
-        for (flags, form) in [(0, Form::Value), (2, Form::Framed), (3, Form::Framed)] {
-            assert_eq!(Frame::read(&sent(5, 1, flags, b"", b"")).map(|frame| frame.form), Ok(form));
+            Frame { command: 5, client: 42, format: BodyFormat::Raw, ext: b"ext", body: b"Hello" };
+        assert_eq!(Frame::parse(golden), Ok(frame));
+        for (flags, format) in
+            [(0, BodyFormat::Serialized), (2, BodyFormat::Framed), (3, BodyFormat::Framed)]
+        {
+            assert_eq!(
+                Frame::parse(&php_frame(5, 1, flags, b"", b"")).map(|frame| frame.format),
+                Ok(format)
+            );
         }
     }
 
@@ -187,8 +203,8 @@ mod tests {
             let error = Err(PhpFrameError::Length(length));
             assert_eq!(Frame::length(&(length as u32).to_be_bytes()), error);
         }
-        let mut frame = sent(5, 1, 1, b"ext", b"");
+        let mut frame = php_frame(5, 1, 1, b"ext", b"");
         frame[27] = 4;
-        assert_eq!(Frame::read(&frame), Err(PhpFrameError::Ext(4)));
+        assert_eq!(Frame::parse(&frame), Err(PhpFrameError::Ext(4)));
     }
 }

@@ -6,9 +6,9 @@ use axum::http::header::{SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKE
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use httparse::{Header, Request, Status};
 
-use super::query::Parameters;
-use crate::gateway::TurnedAway;
-use crate::gateway::upgrade::{self, NoUpgrade};
+use super::query_string::Parameters;
+use crate::gateway::AdmissionError;
+use crate::gateway::upgrade::{self, UpgradeError};
 use crate::php::PhpWriter;
 
 /// Longest request; browsers send cookies.
@@ -23,49 +23,49 @@ pub(super) struct Handshake {
     /// The client's address.
     pub(super) from: SocketAddr,
     /// The answer to the client.
-    pub(super) answer: Vec<u8>,
+    pub(super) response: Vec<u8>,
     /// The news for its worker: an array of PHP.
-    pub(super) told: Vec<u8>,
+    pub(super) request_data: Vec<u8>,
     /// The length of the request. Behind it, frames may have come.
     pub(super) length: usize,
 }
 
-pub(super) fn bad(text: impl Into<String>) -> TurnedAway {
-    TurnedAway { status: StatusCode::BAD_REQUEST, text: text.into() }
+pub(super) fn bad_request(text: impl Into<String>) -> AdmissionError {
+    AdmissionError { status: StatusCode::BAD_REQUEST, message: text.into() }
 }
 
-impl TurnedAway {
+impl AdmissionError {
     /// The answer to the client.
-    pub(super) fn answer(&self) -> Vec<u8> {
-        let Self { status, text } = self;
+    pub(super) fn to_http_response(&self) -> Vec<u8> {
+        let Self { status, message: text } = self;
         let length = text.len() + 1;
-        let mut answer = format!("HTTP/1.1 {status}\r\nconnection: close\r\n");
+        let mut response = format!("HTTP/1.1 {status}\r\nconnection: close\r\n");
         if *status == StatusCode::SERVICE_UNAVAILABLE {
-            answer.push_str("retry-after: 5\r\n");
+            response.push_str("retry-after: 5\r\n");
         }
-        answer.push_str("content-type: text/plain; charset=utf-8\r\n");
-        answer.push_str(&format!("content-length: {length}\r\n\r\n{text}\n"));
-        answer.into_bytes()
+        response.push_str("content-type: text/plain; charset=utf-8\r\n");
+        response.push_str(&format!("content-length: {length}\r\n\r\n{text}\n"));
+        response.into_bytes()
     }
 }
 
 /// Reads a request; `None` if it isn't complete. `from`: tells the client's address. `port`: the one to which it
 /// connected.
-pub(super) fn read(
+pub(super) fn parse(
     bytes: &[u8],
     from: impl FnOnce(&HeaderMap) -> SocketAddr,
     port: u16,
-) -> Option<Result<Handshake, TurnedAway>> {
+) -> Option<Result<Handshake, AdmissionError>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     match request.parse(bytes) {
         Ok(Status::Complete(length)) => Some(accept(&request, length, from, port)),
         Ok(Status::Partial) if bytes.len() < REQUEST_BYTES_MAX => None,
-        Ok(Status::Partial) => Some(Err(TurnedAway {
+        Ok(Status::Partial) => Some(Err(AdmissionError {
             status: StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            text: format!("the request has more than {REQUEST_BYTES_MAX} bytes"),
+            message: format!("the request has more than {REQUEST_BYTES_MAX} bytes"),
         })),
-        Err(error) => Some(Err(bad(format!("not an HTTP request: {error}")))),
+        Err(error) => Some(Err(bad_request(format!("not an HTTP request: {error}")))),
     }
 }
 
@@ -74,32 +74,34 @@ fn accept(
     length: usize,
     from: impl FnOnce(&HeaderMap) -> SocketAddr,
     port: u16,
-) -> Result<Handshake, TurnedAway> {
+) -> Result<Handshake, AdmissionError> {
     let mut headers = HeaderMap::new();
     for Header { name, value } in &*request.headers {
         let name = HeaderName::from_bytes(name.as_bytes());
         let pair = name.ok().zip(HeaderValue::from_bytes(value).ok());
-        let (name, value) = pair.ok_or_else(|| bad("a header can't be read"))?;
+        let (name, value) = pair.ok_or_else(|| bad_request("a header can't be read"))?;
         headers.append(name, value);
     }
-    let key =
-        key(&headers).map_err(|no| TurnedAway { status: no.status, text: no.text.to_owned() })?;
-    let protocol = match protocol(&headers) {
+    let key = key(&headers).map_err(|error| AdmissionError {
+        status: error.status,
+        message: error.message.to_owned(),
+    })?;
+    let protocol = match subprotocol(&headers) {
         Some(protocol) => format!("sec-websocket-protocol: {protocol}\r\n"),
         None => String::new(),
     };
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: upgrade\r\n\
         sec-websocket-accept: {}\r\n{protocol}\r\n",
-        upgrade::answer(key)
+        upgrade::accept_key(key)
     );
     let from = from(&headers);
-    let told = told(request, &headers, from, port);
-    Ok(Handshake { headers, from, answer: answer.into_bytes(), told, length })
+    let request_data = serialize_request(request, &headers, from, port);
+    Ok(Handshake { headers, from, response: response.into_bytes(), request_data, length })
 }
 
 /// The key of the request. GatewayWorker asks for nothing else but the version, and home-made clients rely on that.
-fn key(headers: &HeaderMap) -> Result<&str, NoUpgrade> {
+fn key(headers: &HeaderMap) -> Result<&str, UpgradeError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     match (text(SEC_WEBSOCKET_KEY), text(SEC_WEBSOCKET_VERSION)) {
         (Some(key), Some("13")) if !key.is_empty() => Ok(key),
@@ -108,13 +110,18 @@ fn key(headers: &HeaderMap) -> Result<&str, NoUpgrade> {
 }
 
 /// The first protocol that the client names. Browsers give up if they name some and none is chosen.
-fn protocol(headers: &HeaderMap) -> Option<&str> {
-    let named = headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
-    named.split(',').map(str::trim).find(|protocol| !protocol.is_empty())
+fn subprotocol(headers: &HeaderMap) -> Option<&str> {
+    let offered = headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
+    offered.split(',').map(str::trim).find(|protocol| !protocol.is_empty())
 }
 
 /// The array that PHP code gets: `get`, `server` and `cookie`.
-fn told(request: &Request<'_, '_>, headers: &HeaderMap, from: SocketAddr, port: u16) -> Vec<u8> {
+fn serialize_request(
+    request: &Request<'_, '_>,
+    headers: &HeaderMap,
+    from: SocketAddr,
+    port: u16,
+) -> Vec<u8> {
     let path = request.path.unwrap_or("/");
     let query = path.split_once('?').map_or("", |(_, query)| query);
     let text = |name: &str| headers.get(name).map_or(&b""[..], HeaderValue::as_bytes);
@@ -148,17 +155,17 @@ fn told(request: &Request<'_, '_>, headers: &HeaderMap, from: SocketAddr, port: 
     let cookies = String::from_utf8_lossy(text("cookie"));
     let mut writer = PhpWriter::default();
     writer.array(["get", "server", "cookie"].into_iter(), |writer, part| {
-        writer.text(part.as_bytes());
+        writer.string(part.as_bytes());
         match part {
-            "get" => Parameters::read(query, '&').write(writer),
-            "cookie" => Parameters::read(&cookies, ';').write(writer),
+            "get" => Parameters::parse(query, '&').write(writer),
+            "cookie" => Parameters::parse(&cookies, ';').write(writer),
             _ => writer.array(server.iter(), |writer, (name, value)| {
-                writer.text(name.as_bytes());
-                writer.text(value);
+                writer.string(name.as_bytes());
+                writer.string(value);
             }),
         }
     });
-    writer.done()
+    writer.finish()
 }
 
 #[cfg(test)]
@@ -169,20 +176,20 @@ mod tests {
         Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
         Cookie: id=7; name=x\r\nX-Real: a\r\nx-real: b\r\n\r\n";
 
-    fn reads(request: &str) -> Option<Result<Handshake, TurnedAway>> {
+    fn parse_str(request: &str) -> Option<Result<Handshake, AdmissionError>> {
         let from = |_: &HeaderMap| "10.0.0.9:5000".parse().expect("an address");
-        read(request.as_bytes(), from, 8282)
+        parse(request.as_bytes(), from, 8282)
     }
 
     #[test]
-    fn the_worker_is_told_the_request() {
-        let handshake = reads(&format!("{REQUEST}more")).expect("whole").expect("a handshake");
+    fn the_worker_gets_the_request_data() {
+        let handshake = parse_str(&format!("{REQUEST}more")).expect("whole").expect("a handshake");
         assert_eq!(handshake.length, REQUEST.len());
         assert!(
-            handshake.answer.starts_with(b"HTTP/1.1 101 ")
-                && handshake.answer.ends_with(b"\r\n\r\n")
+            handshake.response.starts_with(b"HTTP/1.1 101 ")
+                && handshake.response.ends_with(b"\r\n\r\n")
         );
-        let told = String::from_utf8(handshake.told).expect("text");
+        let request_data = String::from_utf8(handshake.request_data).expect("text");
         for part in [
             r#"a:3:{s:3:"get";a:2:{s:4:"room";s:1:"5";s:3:"tag";a:1:{i:0;s:1:"a";}}s:6:"server";a:16:{"#,
             r#"s:12:"QUERY_STRING";s:14:"room=5&tag[]=a";"#,
@@ -194,27 +201,27 @@ mod tests {
             r#"s:11:"HTTP_X_REAL";s:3:"a,b";"#,
             r#"s:6:"cookie";a:2:{s:2:"id";s:1:"7";s:4:"name";s:1:"x";}}"#,
         ] {
-            assert!(told.contains(part), "{part} in {told}");
+            assert!(request_data.contains(part), "{part} in {request_data}");
         }
     }
 
     #[test]
-    fn home_made_clients_and_protocols_are_accepted() {
+    fn minimal_handshakes_and_subprotocols_are_accepted() {
         let request = "GET / HTTP/1.1\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: 5f3a\r\n\
             Sec-WebSocket-Protocol: chat, other\r\n\r\n";
-        let answer = reads(request).expect("whole").expect("a handshake").answer;
-        let answer = String::from_utf8(answer).expect("text");
-        assert!(answer.contains("\r\nsec-websocket-protocol: chat\r\n"), "{answer}");
+        let response = parse_str(request).expect("whole").expect("a handshake").response;
+        let response = String::from_utf8(response).expect("text");
+        assert!(response.contains("\r\nsec-websocket-protocol: chat\r\n"), "{response}");
     }
 
     #[test]
-    fn other_requests_are_told_why() {
-        assert!(reads(&REQUEST[..REQUEST.len() - 1]).is_none());
-        let refused = |request: &str| reads(request).expect("whole").expect_err("refused");
-        let plain = refused("GET / HTTP/1.1\r\n\r\n");
-        assert_eq!(plain.status, StatusCode::UPGRADE_REQUIRED);
-        let answer = String::from_utf8(plain.answer()).expect("text");
-        assert!(answer.starts_with("HTTP/1.1 426 ") && answer.contains("proxy"), "{answer}");
+    fn invalid_requests_are_rejected_with_a_reason() {
+        assert!(parse_str(&REQUEST[..REQUEST.len() - 1]).is_none());
+        let refused = |request: &str| parse_str(request).expect("whole").expect_err("refused");
+        let plain_http = refused("GET / HTTP/1.1\r\n\r\n");
+        assert_eq!(plain_http.status, StatusCode::UPGRADE_REQUIRED);
+        let response = String::from_utf8(plain_http.to_http_response()).expect("text");
+        assert!(response.starts_with("HTTP/1.1 426 ") && response.contains("proxy"), "{response}");
         assert_eq!(refused("\x16\x03\x01 x\r\n\r\n").status, StatusCode::BAD_REQUEST);
         let long = format!("GET / HTTP/1.1\r\nA: {}", "x".repeat(REQUEST_BYTES_MAX));
         assert_eq!(refused(&long).status, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);

@@ -3,37 +3,37 @@
 //!
 //! - Without sockets: [`frame`] and `request` (what PHP sends), [`directory`] (who is in which group, and who gets a
 //!   message), `router` (which worker gets a client's events), `register` (the addresses of all gateways), `handshake`
-//!   and `query` (what workers are told about a request), `consent` (whether the operator's backend lets a client in),
-//!   `php` (values of PHP), [`keeping`] (who tells workers of the clients of a dead node), `siblings` (the nodes that PHP
-//!   takes for one gateway), `strangers` (who hasn't said who they are), `faults` (what the log tells of PHP's mistakes).
+//!   and `query_string` (what workers are told about a request), `connect_hook` (whether the operator's backend lets a client in),
+//!   `php` (values of PHP), [`backup`] (who tells workers of the clients of a dead node), `peer_gateways` (the nodes that PHP
+//!   takes for one gateway), `unauthenticated` (who hasn't said who they are), `error_log` (what the log tells of PHP's mistakes).
 //! - [`bridge`]: what joins these clients with all others: groups are channels, and users have their inboxes.
-//! - [`hall`]: the sockets, with `pipe` for what waits to be written, and `pace`, which tells when to wait for more.
+//! - [`event_loop`]: the sockets, with `write_buffer` for what waits to be written, and `batching`, which tells when to wait for more.
 //!   `announce` is for Registers in PHP.
 //!
 //! One thread does all of it, so commands take effect in the order in which they came. It uses the WebSocket codec and
 //! the limits of [`crate::gateway`].
 mod announce;
+pub mod backup;
+mod batching;
 pub mod bridge;
-mod consent;
+mod connect_hook;
 pub mod directory;
-mod faults;
+mod envelope;
+mod error_log;
+pub mod event_loop;
 pub mod frame;
-pub mod hall;
 mod handshake;
-pub mod keeping;
-mod letter;
-mod lists;
-mod pace;
+mod json_arrays;
+mod peer_gateways;
 mod php;
-mod pipe;
-mod query;
+mod query_string;
 mod register;
 mod request;
 mod router;
-mod siblings;
-mod strangers;
 #[cfg(test)]
 mod tests;
+mod unauthenticated;
+mod write_buffer;
 
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -47,55 +47,56 @@ use tokio::runtime::LocalRuntime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use crate::gateway::{Turnstile, ws};
+use crate::gateway::{AdmissionControl, ws};
 use crate::linger;
-use crate::memory::Memory;
-use crate::peers::Shortcut;
+use crate::memory::MemoryBudget;
+use crate::peers::DirectLink;
 use crate::protocol::ids::Incarnation;
 use crate::tasks;
 use announce::announce;
-use bridge::{Bridge, Rooms, Way};
-use hall::{
-    Hall, HallRef, clients_are_gone, entrust, hear_cores, inherit, keeper_knows_all,
-    others_are_known, serve_client, serve_link, serve_shortcut, settle, settle_after_turns, turn,
+use bridge::{Bridge, BridgeConfig, BridgeContext};
+use event_loop::{
+    EventLoop, EventLoopRef, all_clients_closed, backup_synced, flush_after_turns, flush_all,
+    peers_synced, receive_from_state_machines, report_to_backup, run_turn, serve_client,
+    serve_link, serve_shortcut, watch_for_dead_nodes,
 };
 
-use register::Addresses;
+use register::GatewayAddresses;
 
-pub use hall::Pings;
-pub use keeping::{Cluster, ServingNode};
+pub use backup::{Cluster, ServingNode};
+pub use event_loop::Pings;
 pub use register::GATEWAYS_MAX;
-pub use strangers::{STRANGER_TIMEOUT, STRANGERS_MAX};
+pub use unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX};
 
 /// Orders of the node that may wait.
-const ORDERS_MAX: usize = 64;
+const COMMANDS_MAX: usize = 64;
 /// Letters of other nodes that may wait. Those that find no room are written again.
-const LETTERS_MAX: usize = 4096;
+const ENVELOPES_MAX: usize = 4096;
 /// Letters that are read in one turn.
-const LETTERS_AT_ONCE: usize = 64;
+const ENVELOPE_BATCH_LEN: usize = 64;
 /// Pause between two looks at workers, at strangers, and at what siblings haven't confirmed.
-const TEND_PAUSE: Duration = Duration::from_millis(50);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two signs of life to workers.
-const WORKER_PING_PAUSE: Duration = Duration::from_secs(25);
+const WORKER_PING_INTERVAL: Duration = Duration::from_secs(25);
 /// Pause after a failed accept. Trying again at once would only take processor time from the connections that could
 /// close some files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// A leaving node closes some clients, and then waits for so long.
-const CLOSE_PAUSE: Duration = Duration::from_millis(50);
+const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a leaving node waits for clients that read nothing.
-const LAST_WAIT: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits until its keeper knows that they are gone: long enough to tell it twice.
-const KEEPER_TIMEOUT: Duration = Duration::from_secs(3);
+const BACKUP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// PHP processes that come before this node knows the others wait for so long.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before the cores are asked again for what they have refused.
-const ASK_PAUSE: Duration = Duration::from_millis(250);
+const SUBSCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The settings.
 #[derive(Debug, Clone)]
 pub struct GatewayWorkerSettings {
     /// The address at which PHP processes reach this node. It is a part of each client's id.
-    pub node: SocketAddrV4,
+    pub node_address: SocketAddrV4,
     /// The port for clients.
     pub port: u16,
     /// The secret key that PHP processes must know; empty = none.
@@ -112,7 +113,7 @@ pub struct GatewayWorkerSettings {
 
 impl GatewayWorkerSettings {
     /// A message as clients get it.
-    fn frame(&self, message: &[u8]) -> Bytes {
+    fn encode_frame(&self, message: &[u8]) -> Bytes {
         if self.binary { ws::binary(message) } else { ws::text(message) }
     }
 }
@@ -127,169 +128,217 @@ pub struct Sockets {
 }
 
 /// The parts of the node that it uses.
-pub struct Parts {
+pub struct Dependencies {
     /// This node.
-    pub here: Incarnation,
+    pub local_node: Incarnation,
     /// Lets clients in.
-    pub turnstile: Turnstile,
+    pub admission: AdmissionControl,
     /// How much memory there is.
-    pub memory: Memory,
+    pub memory: MemoryBudget,
     /// Brings letters to other nodes.
-    pub mail: Arc<dyn Mail>,
+    pub transport: Arc<dyn NodeTransport>,
     /// The nodes that serve applications of GatewayWorker.
     pub cluster: watch::Receiver<Cluster>,
     /// Tells the other nodes of the gateways in PHP that are registered here.
     pub gateways: watch::Sender<Vec<SocketAddrV4>>,
     /// New shortcuts to those at this node's address.
-    pub shortcuts: mpsc::Receiver<Shortcut>,
+    pub direct_links: mpsc::Receiver<DirectLink>,
     /// The way to the cores, if groups are channels.
-    pub way: Option<Way>,
+    pub bridge_context: Option<BridgeContext>,
 }
 
 /// Serves in a thread of its own, until this is dropped.
 #[derive(Debug)]
 pub struct GatewayWorker {
-    orders: mpsc::Sender<ThreadOrder>,
-    letters: mpsc::Sender<(Incarnation, Bytes)>,
+    commands: mpsc::Sender<ThreadCommand>,
+    envelopes: mpsc::Sender<(Incarnation, Bytes)>,
 }
 
 /// An order of the node to the thread.
-enum ThreadOrder {
+enum ThreadCommand {
     /// To close all clients within a time, and to tell when that is done.
     Drain(Duration, oneshot::Sender<()>),
     /// To go by other settings of groups.
-    Follow(Box<Rooms>),
+    Reconfigure(Box<BridgeConfig>),
 }
 
 /// Brings letters to other nodes. They may get lost.
-pub trait Mail: Send + Sync {
+pub trait NodeTransport: Send + Sync {
     /// Never waits. Returns whether the letter is on its way.
-    fn send(&self, to: Incarnation, letter: Bytes) -> bool;
+    fn send(&self, to: Incarnation, envelope: Bytes) -> bool;
 }
 
-/// Takes letters of other nodes, as [`Mail`] brings them.
-pub type Mailbox = Arc<dyn Fn(Incarnation, Bytes) + Send + Sync>;
+/// Takes letters of other nodes, as [`NodeTransport`] brings them.
+pub type EnvelopeHandler = Arc<dyn Fn(Incarnation, Bytes) + Send + Sync>;
 
 impl GatewayWorker {
     /// Begins to serve.
     pub fn start(
         settings: GatewayWorkerSettings,
         sockets: Sockets,
-        parts: Parts,
+        dependencies: Dependencies,
     ) -> io::Result<Self> {
-        let (orders, asked) = mpsc::channel(ORDERS_MAX);
-        let (letters, post) = mpsc::channel(LETTERS_MAX);
-        let (built, begun) = sync_channel(1);
-        tasks::thread("gatewayworker".to_owned(), move || {
-            let (begun, error) = match begin(sockets, settings.linger) {
-                Ok(begun) => (Some(begun), Ok(())),
+        let (commands, command_rx) = mpsc::channel(COMMANDS_MAX);
+        let (envelopes, envelope_rx) = mpsc::channel(ENVELOPES_MAX);
+        let (started_tx, started) = sync_channel(1);
+        tasks::spawn_critical_thread("gatewayworker".to_owned(), move || {
+            let (started, error) = match build_runtime(sockets, settings.linger) {
+                Ok(started) => (Some(started), Ok(())),
                 Err(error) => (None, Err(error)),
             };
-            let _heard = built.send(error);
-            if let Some((runtime, listeners)) = begun {
-                runtime.block_on(serve(settings, listeners, parts, (asked, post)));
+            let _sent = started_tx.send(error);
+            if let Some((runtime, listeners)) = started {
+                runtime.block_on(serve(
+                    settings,
+                    listeners,
+                    dependencies,
+                    (command_rx, envelope_rx),
+                ));
             }
         })?;
-        begun.recv().map_err(|_| io::Error::other("the thread for GatewayWorker has ended"))??;
-        Ok(Self { orders, letters })
+        started
+            .recv()
+            .map_err(|_| io::Error::other("the thread for GatewayWorker has ended"))??;
+        Ok(Self { commands, envelopes })
     }
 
-    /// Stops accepting clients, closes all connections, spread evenly over `over`, and returns when all are gone.
-    pub async fn drain(&self, over: Duration) {
+    /// Stops accepting clients, closes all connections, spread evenly over `period`, and returns when all are gone.
+    pub async fn drain(&self, period: Duration) {
         let (done, drained) = oneshot::channel();
         // Errors mean that the thread has ended, with all connections.
-        let _ended = self.orders.send(ThreadOrder::Drain(over, done)).await;
-        let _ended = drained.await;
+        let _closed = self.commands.send(ThreadCommand::Drain(period, done)).await;
+        let _closed = drained.await;
     }
 
     /// Goes by other settings of the channels that are groups. Without effect if there were none at the start.
-    pub async fn follow(&self, rooms: Rooms) {
+    pub async fn reconfigure(&self, config: BridgeConfig) {
         // An error means that the thread has ended.
-        let _ended = self.orders.send(ThreadOrder::Follow(Box::new(rooms))).await;
+        let _closed = self.commands.send(ThreadCommand::Reconfigure(Box::new(config))).await;
     }
 
     /// Takes letters of other nodes.
-    pub fn mailbox(&self) -> Mailbox {
+    pub fn envelope_handler(&self) -> EnvelopeHandler {
         // The thread ends when nobody can write to it any more.
-        let letters = self.letters.downgrade();
-        Arc::new(move |from, letter| {
-            if let Some(letters) = letters.upgrade() {
+        let envelopes = self.envelopes.downgrade();
+        Arc::new(move |from, envelope| {
+            if let Some(envelopes) = envelopes.upgrade() {
                 // Without room it is lost, and the other node writes again.
-                let _lost = letters.try_send((from, letter));
+                let _lost = envelopes.try_send((from, envelope));
             }
         })
     }
 }
 
 /// The listeners for clients and for PHP processes, and the runtime to which they belong.
-fn begin(sockets: Sockets, linger: Duration) -> io::Result<(LocalRuntime, [TcpListener; 2])> {
-    let runtime = linger::runtime(linger.max(pace::LINGER))?;
-    let entered = runtime.enter();
+fn build_runtime(
+    sockets: Sockets,
+    linger: Duration,
+) -> io::Result<(LocalRuntime, [TcpListener; 2])> {
+    let runtime = linger::runtime(linger.max(batching::LINGER))?;
+    let runtime_guard = runtime.enter();
     let listen = |socket: std::net::TcpListener| {
         socket.set_nonblocking(true)?;
         TcpListener::from_std(socket)
     };
     let listeners = [listen(sockets.clients)?, listen(sockets.workers)?];
-    drop(entered);
+    drop(runtime_guard);
     Ok((runtime, listeners))
 }
 
 async fn serve(
     settings: GatewayWorkerSettings,
     [clients, workers]: [TcpListener; 2],
-    Parts { here, turnstile, memory, mail, mut cluster, gateways, mut shortcuts, way }: Parts,
-    (mut orders, mut post): (mpsc::Receiver<ThreadOrder>, mpsc::Receiver<(Incarnation, Bytes)>),
+    Dependencies {
+        local_node,
+        admission,
+        memory,
+        transport,
+        mut cluster,
+        gateways,
+        mut direct_links,
+        bridge_context,
+    }: Dependencies,
+    (mut commands, mut envelope_rx): (
+        mpsc::Receiver<ThreadCommand>,
+        mpsc::Receiver<(Incarnation, Bytes)>,
+    ),
 ) {
-    let looks = settings.pings.pause();
+    let ping_check_interval = settings.pings.check_interval();
     for register in &settings.registers {
-        let told = announce(*register, settings.node, settings.secret.clone());
-        tasks::here::part("register", told);
+        let announcer = announce(*register, settings.node_address, settings.secret.clone());
+        tasks::local::spawn_critical("register", announcer);
     }
-    let (bridge, mailbox) =
-        way.map(|way| Bridge::new(way, settings.node, turnstile.clone())).unzip();
-    let addresses = Addresses::new(settings.node, gateways);
-    let hall = Hall::new(settings, addresses, turnstile, memory, bridge, (here, mail));
-    let regularly = |name, pause, work| {
-        tasks::here::part(name, every(Some(pause), hall.clone(), work));
+    let (bridge, mailbox) = bridge_context
+        .map(|bridge_context| Bridge::new(bridge_context, settings.node_address, admission.clone()))
+        .unzip();
+    let addresses = GatewayAddresses::new(settings.node_address, gateways);
+    let event_loop =
+        EventLoop::new(settings, addresses, admission, memory, bridge, (local_node, transport));
+    let spawn_periodic = |name, period, work| {
+        tasks::local::spawn_critical(
+            name,
+            run_periodically(Some(period), event_loop.clone(), work),
+        );
     };
-    tasks::here::part("answers to PHP", settle_after_turns(hall.clone()));
+    tasks::local::spawn_critical("answers to PHP", flush_after_turns(event_loop.clone()));
     if let Some(mailbox) = mailbox {
-        tasks::here::part("channels of PHP", hear_cores(hall.clone(), mailbox));
-        regularly("questions of PHP", ASK_PAUSE, Hall::ask_cores_again);
+        tasks::local::spawn_critical(
+            "channels of PHP",
+            receive_from_state_machines(event_loop.clone(), mailbox),
+        );
+        spawn_periodic(
+            "questions of PHP",
+            SUBSCRIBE_RETRY_INTERVAL,
+            EventLoop::retry_subscriptions,
+        );
     }
-    let accepts =
-        tasks::here::errand("door of PHP clients", accept(clients, hall.clone(), serve_client));
-    tasks::here::part("door of PHP workers", accept_workers(workers, hall.clone()));
+    let accept_task = tasks::local::spawn_background(
+        "door of PHP clients",
+        accept(clients, event_loop.clone(), serve_client),
+    );
+    tasks::local::spawn_critical(
+        "door of PHP workers",
+        accept_workers(workers, event_loop.clone()),
+    );
     // Without pings it ends at once.
-    tasks::here::errand("pings of PHP clients", every(looks, hall.clone(), Hall::look));
-    regularly("pings of PHP workers", WORKER_PING_PAUSE, Hall::ping_workers);
+    tasks::local::spawn_background(
+        "pings of PHP clients",
+        run_periodically(ping_check_interval, event_loop.clone(), EventLoop::check_idle_clients),
+    );
+    spawn_periodic("pings of PHP workers", WORKER_PING_INTERVAL, EventLoop::ping_workers);
     // After each turn, letters are written, too.
-    regularly("letters of PHP", TEND_PAUSE, Hall::look_for_workers);
-    regularly("strangers of PHP", TEND_PAUSE, Hall::look_at_strangers);
-    tasks::here::part("clients of PHP", entrust(hall.clone(), here, cluster.clone()));
-    tasks::here::part("heirs of PHP", inherit(hall.clone(), here, cluster.clone()));
+    spawn_periodic("letters of PHP", MAINTENANCE_INTERVAL, EventLoop::check_workers);
+    spawn_periodic("strangers of PHP", MAINTENANCE_INTERVAL, EventLoop::expire_unauthenticated);
+    tasks::local::spawn_critical(
+        "clients of PHP",
+        report_to_backup(event_loop.clone(), local_node, cluster.clone()),
+    );
+    tasks::local::spawn_critical(
+        "heirs of PHP",
+        watch_for_dead_nodes(event_loop.clone(), local_node, cluster.clone()),
+    );
     cluster.mark_changed();
-    let mut letters = Vec::with_capacity(LETTERS_AT_ONCE);
+    let mut envelopes = Vec::with_capacity(ENVELOPE_BATCH_LEN);
     // Every arm is cancel-safe: nothing is taken from a source whose arm isn't chosen.
     loop {
         tokio::select! {
             Ok(()) = cluster.changed() => {
-                let known = cluster.borrow_and_update().clone();
-                turn(&hall, |hall| hall.set_cluster(known, here));
+                let current = cluster.borrow_and_update().clone();
+                run_turn(&event_loop, |event_loop| event_loop.set_cluster(current, local_node));
             }
-            1.. = post.recv_many(&mut letters, LETTERS_AT_ONCE) => turn(&hall, |hall| {
-                letters.drain(..).for_each(|(from, letter)| hall.read_letter(from, &letter));
+            1.. = envelope_rx.recv_many(&mut envelopes, ENVELOPE_BATCH_LEN) => run_turn(&event_loop, |event_loop| {
+                envelopes.drain(..).for_each(|(from, envelope)| event_loop.handle_envelope(from, &envelope));
             }),
-            Some(shortcut) = shortcuts.recv() => serve_shortcut(&hall, shortcut),
-            order = orders.recv() => match order {
-                Some(ThreadOrder::Follow(rooms)) => {
-                    if let Some(bridge) = &mut hall.borrow_mut().bridge {
-                        bridge.set_rooms(*rooms);
+            Some(direct_link) = direct_links.recv() => serve_shortcut(&event_loop, direct_link),
+            command = commands.recv() => match command {
+                Some(ThreadCommand::Reconfigure(config)) => {
+                    if let Some(bridge) = &mut event_loop.borrow_mut().bridge {
+                        bridge.set_config(*config);
                     }
                 }
-                Some(ThreadOrder::Drain(over, done)) => {
-                    accepts.abort();
-                    tasks::here::errand("end of PHP clients", close_all(hall.clone(), over, done));
+                Some(ThreadCommand::Drain(period, done)) => {
+                    accept_task.abort();
+                    tasks::local::spawn_background("end of PHP clients", close_all(event_loop.clone(), period, done));
                 }
                 None => return,
             },
@@ -297,51 +346,60 @@ async fn serve(
     }
 }
 
-async fn accept(listener: TcpListener, hall: HallRef, serve: fn(&HallRef, TcpStream, SocketAddr)) {
+async fn accept(
+    listener: TcpListener,
+    event_loop: EventLoopRef,
+    serve: fn(&EventLoopRef, TcpStream, SocketAddr),
+) {
     loop {
         match listener.accept().await {
-            Ok((socket, from)) => serve(&hall, socket, from),
+            Ok((socket, from)) => serve(&event_loop, socket, from),
             Err(error) => {
                 tracing::debug!(%error, "gatewayworker.accept_failed");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 /// Does something again and again.
-async fn every(pause: Option<Duration>, hall: HallRef, work: fn(&mut Hall)) {
-    let Some(pause) = pause else { return };
-    let mut ticks = interval(pause);
+async fn run_periodically(
+    period: Option<Duration>,
+    event_loop: EventLoopRef,
+    work: fn(&mut EventLoop),
+) {
+    let Some(period) = period else { return };
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The first tick comes at once.
     ticks.tick().await;
     loop {
         ticks.tick().await;
-        turn(&hall, work);
+        run_turn(&event_loop, work);
     }
 }
 
 /// Accepts PHP processes as soon as this node knows the others. Before that, their commands would reach only clients here.
-async fn accept_workers(listener: TcpListener, hall: HallRef) {
-    let _late = timeout(JOIN_TIMEOUT, others_are_known(&hall)).await;
-    accept(listener, hall, serve_link).await;
+async fn accept_workers(listener: TcpListener, event_loop: EventLoopRef) {
+    let _timed_out = timeout(JOIN_TIMEOUT, peers_synced(&event_loop)).await;
+    accept(listener, event_loop, serve_link).await;
 }
 
 /// Closes the connections of all clients.
-async fn close_all(hall: HallRef, over: Duration, done: oneshot::Sender<()>) {
-    let steps = (over.as_millis() / CLOSE_PAUSE.as_millis()).max(1) as usize;
-    let count = turn(&hall, |hall| hall.close_some(0)).div_ceil(steps).max(1);
-    while turn(&hall, |hall| hall.close_some(count)) > 0 {
-        sleep(CLOSE_PAUSE).await;
+async fn close_all(event_loop: EventLoopRef, period: Duration, done: oneshot::Sender<()>) {
+    let steps = (period.as_millis() / CLOSE_INTERVAL.as_millis()).max(1) as usize;
+    let count =
+        run_turn(&event_loop, |event_loop| event_loop.close_batch(0)).div_ceil(steps).max(1);
+    while run_turn(&event_loop, |event_loop| event_loop.close_batch(count)) > 0 {
+        sleep(CLOSE_INTERVAL).await;
     }
-    let _late = timeout(LAST_WAIT, clients_are_gone(&hall)).await;
-    turn(&hall, |hall| {
-        hall.lose_clients();
-        hall.tell_of_the_gone();
+    let _timed_out = timeout(CLOSE_TIMEOUT, all_clients_closed(&event_loop)).await;
+    run_turn(&event_loop, |event_loop| {
+        event_loop.drop_all_clients();
+        event_loop.send_buffered_close_events();
     });
     // Workers hear of the last ones before the node may end, and so does the keeper. It would tell workers a second time.
-    settle(&hall);
-    let _late = timeout(KEEPER_TIMEOUT, keeper_knows_all(&hall)).await;
-    let _gave_up = done.send(());
+    flush_all(&event_loop);
+    let _timed_out = timeout(BACKUP_SYNC_TIMEOUT, backup_synced(&event_loop)).await;
+    let _sent = done.send(());
 }

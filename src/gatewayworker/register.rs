@@ -24,19 +24,19 @@ pub(super) enum RegisterLine {
 
 /// Why the Register ends a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub(super) enum LineError {
+pub(super) enum RegisterError {
     #[error("a line that isn't JSON with an `event`: {0}")]
     Json(String),
     #[error("the event {0:?} is unknown")]
-    Event(String),
+    UnknownEvent(String),
     #[error(
         "{GATEWAYS_MAX} gateways in PHP are registered at this node, which is the most: let some register at another one"
     )]
-    Crowded,
+    TooManyGateways,
     #[error("wrong secret key: it must be that of `gatewayworker.secret`")]
-    Secret,
+    WrongSecret,
     #[error("a gateway names {0:?}, which isn't an IPv4 address with a port")]
-    Address(String),
+    InvalidAddress(String),
 }
 
 #[derive(Deserialize)]
@@ -49,43 +49,46 @@ struct RegisterJson {
 }
 
 impl RegisterLine {
-    pub(super) fn read(line: &[u8], secret: &str) -> Result<Self, LineError> {
-        let written: RegisterJson =
-            serde_json::from_slice(line).map_err(|error| LineError::Json(error.to_string()))?;
-        let allowed = is_secret(&written.secret_key, secret);
-        match &*written.event {
+    pub(super) fn parse(line: &[u8], secret: &str) -> Result<Self, RegisterError> {
+        let json: RegisterJson =
+            serde_json::from_slice(line).map_err(|error| RegisterError::Json(error.to_string()))?;
+        let allowed = secret_matches(&json.secret_key, secret);
+        match &*json.event {
             "ping" => Ok(Self::Ping),
-            "gateway_connect" | "worker_connect" if !allowed => Err(LineError::Secret),
+            "gateway_connect" | "worker_connect" if !allowed => Err(RegisterError::WrongSecret),
             "worker_connect" => Ok(Self::Worker),
             "gateway_connect" => {
-                let address = written.address.parse();
-                address.map(Self::Gateway).map_err(|_| LineError::Address(written.address))
+                let address = json.address.parse();
+                address.map(Self::Gateway).map_err(|_| RegisterError::InvalidAddress(json.address))
             }
-            _ => Err(LineError::Event(written.event)),
+            _ => Err(RegisterError::UnknownEvent(json.event)),
         }
     }
 }
 
 /// Whether a PHP process knows the secret key.
-pub(super) fn is_secret(told: &str, secret: &str) -> bool {
-    told.as_bytes().ct_eq(secret.as_bytes()).into()
+pub(super) fn secret_matches(presented: &str, secret: &str) -> bool {
+    presented.as_bytes().ct_eq(secret.as_bytes()).into()
 }
 
 /// The addresses of all gateways.
 #[derive(Debug, Default)]
-pub(super) struct Addresses {
+pub(super) struct GatewayAddresses {
     /// Those of this node and of the others in its cluster, and those in PHP that are registered at others.
     nodes: BTreeSet<SocketAddrV4>,
     /// Those in PHP that are registered here, by the number of the connection that told it.
     php: BTreeMap<u64, SocketAddrV4>,
     /// Tells the other nodes of these.
-    told: watch::Sender<Vec<SocketAddrV4>>,
+    advertised: watch::Sender<Vec<SocketAddrV4>>,
 }
 
-impl Addresses {
+impl GatewayAddresses {
     /// `told` tells the other nodes of the gateways in PHP that are registered here.
-    pub(super) fn new(here: SocketAddrV4, told: watch::Sender<Vec<SocketAddrV4>>) -> Self {
-        Self { nodes: [here].into(), php: BTreeMap::new(), told }
+    pub(super) fn new(
+        local_address: SocketAddrV4,
+        advertised: watch::Sender<Vec<SocketAddrV4>>,
+    ) -> Self {
+        Self { nodes: [local_address].into(), php: BTreeMap::new(), advertised }
     }
 
     /// Sets the addresses of the nodes, and what they tell. Returns whether the list has changed.
@@ -96,37 +99,41 @@ impl Addresses {
     }
 
     /// A gateway in PHP has registered on a connection.
-    pub(super) fn add(&mut self, link: u64, address: SocketAddrV4) -> Result<(), LineError> {
-        if self.php.len() >= GATEWAYS_MAX && !self.php.contains_key(&link) {
-            return Err(LineError::Crowded);
+    pub(super) fn add(
+        &mut self,
+        connection: u64,
+        address: SocketAddrV4,
+    ) -> Result<(), RegisterError> {
+        if self.php.len() >= GATEWAYS_MAX && !self.php.contains_key(&connection) {
+            return Err(RegisterError::TooManyGateways);
         }
-        self.php.insert(link, address);
-        self.tell_nodes();
+        self.php.insert(connection, address);
+        self.advertise();
         Ok(())
     }
 
     /// Returns the address of the gateway that was on this connection.
-    pub(super) fn remove(&mut self, link: u64) -> Option<SocketAddrV4> {
-        let gone = self.php.remove(&link)?;
-        self.tell_nodes();
-        Some(gone)
+    pub(super) fn remove(&mut self, connection: u64) -> Option<SocketAddrV4> {
+        let removed = self.php.remove(&connection)?;
+        self.advertise();
+        Some(removed)
     }
 
-    fn tell_nodes(&self) {
+    fn advertise(&self) {
         let all: BTreeSet<SocketAddrV4> = self.php.values().copied().collect();
-        self.told.send_replace(all.into_iter().collect());
+        self.advertised.send_replace(all.into_iter().collect());
     }
 
     /// The line that tells them.
-    pub(super) fn line(&self) -> Vec<u8> {
+    pub(super) fn broadcast_line(&self) -> Vec<u8> {
         #[derive(Serialize)]
-        struct Told {
+        struct Broadcast {
             event: &'static str,
             addresses: BTreeSet<SocketAddrV4>,
         }
         let addresses = self.nodes.iter().chain(self.php.values()).copied().collect();
-        let told = Told { event: "broadcast_addresses", addresses };
-        let mut line = serde_json::to_vec(&told).expect("addresses are text");
+        let broadcast = Broadcast { event: "broadcast_addresses", addresses };
+        let mut line = serde_json::to_vec(&broadcast).expect("addresses are text");
         line.push(b'\n');
         line
     }
@@ -137,8 +144,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read_as_php_writes_them() {
-        let read = |line: &str| RegisterLine::read(line.as_bytes(), "s");
+    fn lines_from_php_are_parsed() {
+        let read = |line: &str| RegisterLine::parse(line.as_bytes(), "s");
         let gateway = r#"{"event":"gateway_connect", "address":"10.0.0.1:2900", "secret_key":"s"}"#;
         let address = "10.0.0.1:2900".parse().expect("an address");
         assert_eq!(read(gateway), Ok(RegisterLine::Gateway(address)));
@@ -148,31 +155,31 @@ mod tests {
         );
         assert_eq!(read(r#"{"event":"ping"}"#), Ok(RegisterLine::Ping));
         for (line, error) in [
-            (r#"{"event":"worker_connect","secret_key":""}"#, LineError::Secret),
-            (r#"{"event":"dance"}"#, LineError::Event("dance".to_owned())),
+            (r#"{"event":"worker_connect","secret_key":""}"#, RegisterError::WrongSecret),
+            (r#"{"event":"dance"}"#, RegisterError::UnknownEvent("dance".to_owned())),
             (
                 r#"{"event":"gateway_connect","secret_key":"s","address":"a:1"}"#,
-                LineError::Address("a:1".to_owned()),
+                RegisterError::InvalidAddress("a:1".to_owned()),
             ),
         ] {
             assert_eq!(read(line), Err(error));
         }
-        assert!(matches!(read("GET / HTTP/1.1"), Err(LineError::Json(_))));
+        assert!(matches!(read("GET / HTTP/1.1"), Err(RegisterError::Json(_))));
     }
 
     #[test]
     fn the_list_has_every_address_once() {
         let address = |text: &str| text.parse::<SocketAddrV4>().expect("an address");
-        let (told, known) = watch::channel(Vec::new());
-        let mut addresses = Addresses::new(address("10.0.0.1:1236"), told);
+        let (advertised, gossiped) = watch::channel(Vec::new());
+        let mut addresses = GatewayAddresses::new(address("10.0.0.1:1236"), advertised);
         addresses.add(7, address("10.0.0.9:2900")).expect("a place");
-        assert_eq!(*known.borrow(), [address("10.0.0.9:2900")]);
+        assert_eq!(*gossiped.borrow(), [address("10.0.0.9:2900")]);
         let nodes = ["10.0.0.1:1236", "10.0.0.2:1236"].map(address);
         assert!(addresses.set_nodes(nodes.into()) && !addresses.set_nodes(nodes.into()));
         let line = br#"{"event":"broadcast_addresses","addresses":["10.0.0.1:1236","10.0.0.2:1236","10.0.0.9:2900"]}"#;
-        assert_eq!(addresses.line(), [&line[..], b"\n"].concat());
+        assert_eq!(addresses.broadcast_line(), [&line[..], b"\n"].concat());
         assert_eq!(addresses.remove(7), Some(address("10.0.0.9:2900")));
         assert_eq!(addresses.remove(7), None);
-        assert!(known.borrow().is_empty());
+        assert!(gossiped.borrow().is_empty());
     }
 }

@@ -3,16 +3,16 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-use super::frame::{Form, Frame};
-use super::lists::{Named, Values};
+use super::frame::{BodyFormat, Frame};
+use super::json_arrays::{ArrayValues, JsonName};
 
 /// A request in a frame from PHP.
 #[derive(Debug, PartialEq)]
 pub(super) enum PhpRequest<'a> {
     /// A worker introduces itself on its lasting connection.
-    Worker(PhpHello),
+    WorkerHello(PhpHello),
     /// Another connection of a worker or a GatewayClient introduces itself.
-    Caller(PhpHello),
+    GatewayClientHello(PhpHello),
     /// A message for clients.
     Send(Recipients, PhpMessage<'a>),
     /// Sends the client the last words, if there are any, and ends its connection.
@@ -24,7 +24,7 @@ pub(super) enum PhpRequest<'a> {
     /// All members leave the group.
     Ungroup(&'a [u8]),
     /// Wants an answer.
-    Question(PhpQuestion<'a>),
+    Query(PhpQuery<'a>),
 }
 
 /// How a connection introduces itself.
@@ -46,9 +46,9 @@ pub(super) enum Recipients {
     },
     /// The clients with these numbers.
     Listed(Vec<u32>),
-    Users(Vec<Named>),
+    Users(Vec<JsonName>),
     Groups {
-        groups: Vec<Named>,
+        groups: Vec<JsonName>,
         except: Vec<u32>,
     },
 }
@@ -56,7 +56,7 @@ pub(super) enum Recipients {
 /// A message for clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PhpMessage<'a> {
-    pub(super) form: Form,
+    pub(super) format: BodyFormat,
     pub(super) body: &'a [u8],
 }
 
@@ -73,16 +73,16 @@ pub(super) enum ClientChange<'a> {
 
 /// Each is answered with one value.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum PhpQuestion<'a> {
+pub(super) enum PhpQuery<'a> {
     /// The sessions of all clients.
     Sessions,
     SessionsOfGroup(&'a [u8]),
     Session(u32),
     IsOnline(u32),
     ClientsOfUser(&'a [u8]),
-    ClientsOfUsers(Vec<Named>),
+    ClientsOfUsers(Vec<JsonName>),
     CountOfGroup(&'a [u8]),
-    CountsOfGroups(Vec<Named>),
+    CountsOfGroups(Vec<JsonName>),
     Groups,
     Select(Select),
 }
@@ -90,9 +90,9 @@ pub(super) enum PhpQuestion<'a> {
 /// A question for some fields of some clients.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Select {
-    pub(super) fields: Values<SelectedField>,
+    pub(super) fields: ArrayValues<SelectedField>,
     #[serde(rename = "where", default, deserialize_with = "condition")]
-    pub(super) which: Option<Which>,
+    pub(super) filter: Option<SelectFilter>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -106,115 +106,117 @@ pub(super) enum SelectedField {
 /// The clients that fit any of these lists.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(super) struct Which {
-    pub(super) groups: Values<Named>,
-    pub(super) uid: Values<Named>,
+pub(super) struct SelectFilter {
+    pub(super) groups: ArrayValues<JsonName>,
+    pub(super) uid: ArrayValues<JsonName>,
     #[serde(rename = "connection_id")]
-    pub(super) clients: Values<u32>,
+    pub(super) clients: ArrayValues<u32>,
 }
 
 /// An empty array means all clients.
-fn condition<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Which>, D::Error> {
+fn condition<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<SelectFilter>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum WhichOrEmpty {
+    enum FilterOrEmpty {
         Empty([(); 0]),
-        Some(Which),
+        Some(SelectFilter),
     }
     Ok(match Option::deserialize(deserializer)? {
-        None | Some(WhichOrEmpty::Empty([])) => None,
-        Some(WhichOrEmpty::Some(which)) => Some(which),
+        None | Some(FilterOrEmpty::Empty([])) => None,
+        Some(FilterOrEmpty::Some(filter)) => Some(filter),
     })
 }
 
 /// A frame that is skipped. A question among them gets an empty answer.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub(super) enum Misfit {
+pub(super) enum RequestError {
     /// Later versions may have more commands.
     #[error("command {0} is unknown")]
-    Unknown(u8),
+    UnknownCommand(u8),
     #[error("command {command} has JSON that can't be read: {error}")]
-    Json { command: u8, error: String },
+    InvalidJson { command: u8, error: String },
 }
 
-impl Misfit {
+impl RequestError {
     /// Whether PHP waits for an answer.
-    pub(super) fn wants_answer(&self) -> bool {
-        matches!(self, Self::Json { command: 16 | 25 | 28, .. })
+    pub(super) fn expects_response(&self) -> bool {
+        matches!(self, Self::InvalidJson { command: 16 | 25 | 28, .. })
     }
 }
 
 impl<'a> PhpRequest<'a> {
-    pub(super) fn read(frame: &Frame<'a>) -> Result<Self, Misfit> {
-        let Frame { command, client, form, ext, body } = *frame;
-        let message = PhpMessage { form, body };
+    pub(super) fn parse(frame: &Frame<'a>) -> Result<Self, RequestError> {
+        let Frame { command, client, format, ext, body } = *frame;
+        let message = PhpMessage { format, body };
         let change = |change| Ok(Self::Change(client, change));
-        let question = |question| Ok(Self::Question(question));
+        let query = |query| Ok(Self::Query(query));
         match command {
             5 => Ok(Self::Send(Recipients::One(client), message)),
-            6 => Ok(Self::Send(to_all(command, ext)?, message)),
+            6 => Ok(Self::Send(broadcast_recipients(command, ext)?, message)),
             7 => {
-                let none = form == Form::Value && body == b"N;" || body.is_empty();
-                Ok(Self::Kick(client, (!none).then_some(message)))
+                let is_empty = format == BodyFormat::Serialized && body == b"N;" || body.is_empty();
+                Ok(Self::Kick(client, (!is_empty).then_some(message)))
             }
             8 => Ok(Self::Destroy(client)),
             9 => change(ClientChange::UpdateSession(ext)),
-            10 => question(PhpQuestion::Sessions),
-            11 => question(PhpQuestion::IsOnline(client)),
+            10 => query(PhpQuery::Sessions),
+            11 => query(PhpQuery::IsOnline(client)),
             12 => change(ClientChange::BindUser(ext)),
             13 => change(ClientChange::UnbindUser),
             14 => {
-                let Values(users) = json(command, ext)?;
+                let ArrayValues(users) = parse_json(command, ext)?;
                 Ok(Self::Send(Recipients::Users(users), message))
             }
-            15 => question(PhpQuestion::ClientsOfUser(ext)),
-            16 => question(PhpQuestion::ClientsOfUsers(json::<Values<_>>(command, ext)?.0)),
+            15 => query(PhpQuery::ClientsOfUser(ext)),
+            16 => query(PhpQuery::ClientsOfUsers(parse_json::<ArrayValues<_>>(command, ext)?.0)),
             20 => change(ClientChange::Join(ext)),
             21 => change(ClientChange::Leave(ext)),
             22 => {
-                let Groups { group, exclude } = json(command, ext)?;
+                let GroupTargets { group, exclude } = parse_json(command, ext)?;
                 Ok(Self::Send(Recipients::Groups { groups: group.0, except: exclude.0 }, message))
             }
-            23 => question(PhpQuestion::SessionsOfGroup(ext)),
-            24 => question(PhpQuestion::CountOfGroup(ext)),
-            25 => question(PhpQuestion::Select(json(command, ext)?)),
-            26 => question(PhpQuestion::Groups),
+            23 => query(PhpQuery::SessionsOfGroup(ext)),
+            24 => query(PhpQuery::CountOfGroup(ext)),
+            25 => query(PhpQuery::Select(parse_json(command, ext)?)),
+            26 => query(PhpQuery::Groups),
             27 => Ok(Self::Ungroup(ext)),
-            28 => question(PhpQuestion::CountsOfGroups(json::<Values<_>>(command, ext)?.0)),
-            200 => Ok(Self::Worker(json(command, body)?)),
-            202 => Ok(Self::Caller(json(command, body)?)),
-            203 => question(PhpQuestion::Session(client)),
+            28 => query(PhpQuery::CountsOfGroups(parse_json::<ArrayValues<_>>(command, ext)?.0)),
+            200 => Ok(Self::WorkerHello(parse_json(command, body)?)),
+            202 => Ok(Self::GatewayClientHello(parse_json(command, body)?)),
+            203 => query(PhpQuery::Session(client)),
             204 => change(ClientChange::SetSession(ext)),
-            unknown => Err(Misfit::Unknown(unknown)),
+            unknown => Err(RequestError::UnknownCommand(unknown)),
         }
     }
 }
 
 #[derive(Deserialize)]
-struct Groups {
-    group: Values<Named>,
+struct GroupTargets {
+    group: ArrayValues<JsonName>,
     #[serde(default)]
-    exclude: Values<u32>,
+    exclude: ArrayValues<u32>,
 }
 
-fn to_all(command: u8, ext: &[u8]) -> Result<Recipients, Misfit> {
+fn broadcast_recipients(command: u8, ext: &[u8]) -> Result<Recipients, RequestError> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct BroadcastTargets {
-        connections: Option<Values<u32>>,
-        exclude: Values<u32>,
+        connections: Option<ArrayValues<u32>>,
+        exclude: ArrayValues<u32>,
     }
-    let limits: BroadcastTargets =
-        if ext.is_empty() { BroadcastTargets::default() } else { json(command, ext)? };
-    Ok(match limits.connections {
-        Some(Values(listed)) => Recipients::Listed(listed),
-        None => Recipients::All { except: limits.exclude.0 },
+    let targets: BroadcastTargets =
+        if ext.is_empty() { BroadcastTargets::default() } else { parse_json(command, ext)? };
+    Ok(match targets.connections {
+        Some(ArrayValues(listed)) => Recipients::Listed(listed),
+        None => Recipients::All { except: targets.exclude.0 },
     })
 }
 
-fn json<T: DeserializeOwned>(command: u8, json: &[u8]) -> Result<T, Misfit> {
-    let read = serde_json::from_slice(json);
-    read.map_err(|error| Misfit::Json { command, error: error.to_string() })
+fn parse_json<T: DeserializeOwned>(command: u8, json: &[u8]) -> Result<T, RequestError> {
+    let parsed = serde_json::from_slice(json);
+    parsed.map_err(|error| RequestError::InvalidJson { command, error: error.to_string() })
 }
 
 #[cfg(test)]

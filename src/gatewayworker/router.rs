@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
-use super::siblings::Siblings;
+use super::peer_gateways::PeerGateways;
 use crate::protocol::ids::Incarnation;
 
 /// A worker's address, and what it calls itself.
@@ -14,38 +14,38 @@ pub(super) type WorkerName = Rc<str>;
 pub(super) struct WorkerRouter {
     workers: BTreeMap<WorkerName, Worker>,
     /// Those that are connected, by the number of their clients.
-    there: BTreeSet<(usize, WorkerName)>,
+    by_load: BTreeSet<(usize, WorkerName)>,
     /// Clients of siblings whose events go to workers here.
-    guests: HashMap<u32, SiblingClient>,
+    peer_clients: HashMap<u32, PeerClient>,
 }
 
 /// The choice of a worker for a client. It stays the same as long as that worker is connected, and its node doesn't leave.
 #[derive(Debug, Default)]
-pub(super) struct Chosen {
+pub(super) struct Assignment {
     /// A worker of this node. The router counts its clients.
-    pub(super) here: Option<WorkerName>,
+    pub(super) local: Option<WorkerName>,
     /// The sibling that has chosen one of its workers. Then there is none here.
-    sibling: Option<Incarnation>,
+    peer: Option<Incarnation>,
 }
 
 /// Where an event goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Server {
+pub(super) enum Route {
     /// To a worker, over its link.
-    Link(u64),
-    Sibling(Incarnation),
+    Local(u64),
+    Peer(Incarnation),
 }
 
 #[derive(Debug)]
-struct SiblingClient {
-    of: Incarnation,
+struct PeerClient {
+    peer: Incarnation,
     worker: WorkerName,
 }
 
 #[derive(Debug, Default)]
 struct Worker {
     /// The number of its lasting connection; `None` while it isn't connected.
-    link: Option<u64>,
+    connection: Option<u64>,
     /// Clients whose events it gets.
     clients: usize,
 }
@@ -53,116 +53,132 @@ struct Worker {
 impl WorkerRouter {
     /// Where the events of a client go: to a worker of this node if there is one, otherwise to a sibling with workers;
     /// `None` if there are none anywhere.
-    pub(super) fn server(&mut self, chosen: &mut Chosen, siblings: &Siblings) -> Option<Server> {
-        chosen.sibling = self.sibling(chosen, siblings);
-        if chosen.sibling.is_none() {
-            if let Some(link) = self.route(&mut chosen.here) {
-                return Some(Server::Link(link));
+    pub(super) fn route(
+        &mut self,
+        assignment: &mut Assignment,
+        peers: &PeerGateways,
+    ) -> Option<Route> {
+        assignment.peer = self.assigned_peer(assignment, peers);
+        if assignment.peer.is_none() {
+            if let Some(connection) = self.route_local(&mut assignment.local) {
+                return Some(Route::Local(connection));
             }
-            chosen.sibling = siblings.with_workers();
-            if chosen.sibling.is_some() {
-                self.release(chosen.here.take().as_ref());
+            assignment.peer = peers.with_workers();
+            if assignment.peer.is_some() {
+                self.release(assignment.local.take().as_ref());
             }
         }
-        chosen.sibling.map(Server::Sibling)
+        assignment.peer.map(Route::Peer)
     }
 
     /// Where the events of a client went so far, if they can go on doing so.
-    pub(super) fn present(&self, chosen: &Chosen, siblings: &Siblings) -> Option<Server> {
-        let link = chosen.here.as_ref().and_then(|worker| self.link(worker));
-        self.sibling(chosen, siblings).map(Server::Sibling).or(link.map(Server::Link))
+    pub(super) fn current_route(
+        &self,
+        assignment: &Assignment,
+        peers: &PeerGateways,
+    ) -> Option<Route> {
+        let connection = assignment.local.as_ref().and_then(|worker| self.connection(worker));
+        self.assigned_peer(assignment, peers).map(Route::Peer).or(connection.map(Route::Local))
     }
 
-    fn sibling(&self, chosen: &Chosen, siblings: &Siblings) -> Option<Incarnation> {
-        chosen.sibling.filter(|it| siblings.goes_on(*it, || self.least().is_some()))
+    fn assigned_peer(&self, assignment: &Assignment, peers: &PeerGateways) -> Option<Incarnation> {
+        assignment.peer.filter(|it| peers.can_keep_serving(*it, || self.least_loaded().is_some()))
     }
 
     /// Where an event goes that no worker in particular must get.
-    pub(super) fn any(&self, siblings: &Siblings) -> Option<Server> {
-        let here = self.least().map(Server::Link);
-        here.or_else(|| siblings.with_workers().map(Server::Sibling))
+    pub(super) fn any_route(&self, peers: &PeerGateways) -> Option<Route> {
+        let local = self.least_loaded().map(Route::Local);
+        local.or_else(|| peers.with_workers().map(Route::Peer))
     }
 
     /// The connection to the worker here that gets an event of a sibling's client; `None` if there is no worker.
-    pub(super) fn host(&mut self, of: Incarnation, client: u32, is_last: bool) -> Option<u64> {
-        let mut worker = self.guests.remove(&client).map(|guest| guest.worker);
-        let link = self.route(&mut worker);
+    pub(super) fn route_peer_event(
+        &mut self,
+        peer: Incarnation,
+        client: u32,
+        is_last: bool,
+    ) -> Option<u64> {
+        let mut worker = self.peer_clients.remove(&client).map(|peer_client| peer_client.worker);
+        let connection = self.route_local(&mut worker);
         match worker {
-            Some(worker) if link.is_some() && !is_last => {
-                self.guests.insert(client, SiblingClient { of, worker });
+            Some(worker) if connection.is_some() && !is_last => {
+                self.peer_clients.insert(client, PeerClient { peer, worker });
             }
             worker => self.release(worker.as_ref()),
         }
-        link
+        connection
     }
 
     /// Forgets the clients of siblings that have gone, or choose other workers.
-    pub(super) fn dismiss_guests(&mut self, of: impl Fn(Incarnation) -> bool) {
-        let gone: Vec<_> = self.guests.extract_if(|_, guest| of(guest.of)).collect();
-        gone.iter().for_each(|(_, guest)| self.release(Some(&guest.worker)));
+    pub(super) fn remove_peer_clients(&mut self, matches_peer: impl Fn(Incarnation) -> bool) {
+        let removed: Vec<_> =
+            self.peer_clients.extract_if(|_, peer_client| matches_peer(peer_client.peer)).collect();
+        removed.iter().for_each(|(_, peer_client)| self.release(Some(&peer_client.worker)));
     }
 
     /// A worker has connected. Returns the connection that this one replaces.
-    pub(super) fn arrive(&mut self, key: &WorkerName, link: u64) -> Option<u64> {
+    pub(super) fn add_worker(&mut self, key: &WorkerName, connection: u64) -> Option<u64> {
         self.workers.entry(key.clone()).or_default();
-        self.change(key, |worker| worker.link.replace(link))?
+        self.update(key, |worker| worker.connection.replace(connection))?
     }
 
     /// A worker's connection has ended. Its clients come back to it if it is there again before their next event.
-    pub(super) fn leave(&mut self, key: &WorkerName, link: u64) {
-        self.change(key, |worker| worker.link = worker.link.filter(|it| *it != link));
+    pub(super) fn remove_worker(&mut self, key: &WorkerName, connection: u64) {
+        self.update(key, |worker| {
+            worker.connection = worker.connection.filter(|it| *it != connection)
+        });
     }
 
     /// The connection to the worker of a client. If that has gone, the client gets the one with the fewest clients;
     /// `None` if there is no worker.
-    fn route(&mut self, chosen: &mut Option<WorkerName>) -> Option<u64> {
-        let kept = chosen.as_ref().and_then(|key| self.workers.get(key)?.link);
-        if kept.is_some() {
-            return kept;
+    fn route_local(&mut self, assignment: &mut Option<WorkerName>) -> Option<u64> {
+        let current = assignment.as_ref().and_then(|key| self.workers.get(key)?.connection);
+        if current.is_some() {
+            return current;
         }
-        let (_, key) = self.there.first()?.clone();
-        self.release(chosen.take().as_ref());
-        let link = self.change(&key, |worker| {
+        let (_, key) = self.by_load.first()?.clone();
+        self.release(assignment.take().as_ref());
+        let connection = self.update(&key, |worker| {
             worker.clients += 1;
-            worker.link
+            worker.connection
         })?;
-        *chosen = Some(key);
-        link
+        *assignment = Some(key);
+        connection
     }
 
     /// The connection to the worker with the fewest clients.
-    pub(super) fn least(&self) -> Option<u64> {
-        let (_, key) = self.there.first()?;
-        self.link(key)
+    pub(super) fn least_loaded(&self) -> Option<u64> {
+        let (_, key) = self.by_load.first()?;
+        self.connection(key)
     }
 
     /// The connections to all workers.
-    pub(super) fn links(&self) -> impl Iterator<Item = u64> {
-        self.workers.values().filter_map(|worker| worker.link)
+    pub(super) fn connections(&self) -> impl Iterator<Item = u64> {
+        self.workers.values().filter_map(|worker| worker.connection)
     }
 
-    fn link(&self, key: &WorkerName) -> Option<u64> {
-        self.workers.get(key)?.link
+    fn connection(&self, key: &WorkerName) -> Option<u64> {
+        self.workers.get(key)?.connection
     }
 
     /// A client has gone.
-    pub(super) fn release(&mut self, chosen: Option<&WorkerName>) {
-        if let Some(key) = chosen {
-            self.change(key, |worker| worker.clients -= 1);
+    pub(super) fn release(&mut self, assignment: Option<&WorkerName>) {
+        if let Some(key) = assignment {
+            self.update(key, |worker| worker.clients -= 1);
         }
     }
 
     /// Changes a worker that is known. Without a connection and clients, it is forgotten.
-    fn change<T>(&mut self, key: &WorkerName, change: impl FnOnce(&mut Worker) -> T) -> Option<T> {
+    fn update<T>(&mut self, key: &WorkerName, change: impl FnOnce(&mut Worker) -> T) -> Option<T> {
         let worker = self.workers.get_mut(key)?;
-        self.there.remove(&(worker.clients, key.clone()));
-        let changed = change(worker);
-        match (worker.link, worker.clients) {
-            (Some(_), clients) => _ = self.there.insert((clients, key.clone())),
+        self.by_load.remove(&(worker.clients, key.clone()));
+        let result = change(worker);
+        match (worker.connection, worker.clients) {
+            (Some(_), clients) => _ = self.by_load.insert((clients, key.clone())),
             (None, 0) => _ = self.workers.remove(key),
             (None, _) => {}
         }
-        Some(changed)
+        Some(result)
     }
 }
 
@@ -175,26 +191,29 @@ mod tests {
         let mut router = WorkerRouter::default();
         let (a, b): (WorkerName, WorkerName) = ("10.0.0.1:Chat:0".into(), "10.0.0.1:Chat:1".into());
         let mut ann = None;
-        assert_eq!(router.route(&mut ann), None, "no worker is there");
-        assert_eq!((router.arrive(&a, 1), router.arrive(&b, 2)), (None, None));
+        assert_eq!(router.route_local(&mut ann), None, "no worker is there");
+        assert_eq!((router.add_worker(&a, 1), router.add_worker(&b, 2)), (None, None));
         let (mut bob, mut eve) = (None, None);
-        let first = [&mut ann, &mut bob].map(|client| router.route(client));
+        let first = [&mut ann, &mut bob].map(|client| router.route_local(client));
         assert_eq!(first, [Some(1), Some(2)], "each gets the one with fewer clients");
-        router.leave(&a, 1);
-        assert_eq!(router.arrive(&a, 3), None);
-        assert_eq!(router.route(&mut ann), Some(3), "back before the next event");
-        router.leave(&a, 3);
-        assert_eq!(router.route(&mut ann), Some(2));
-        router.arrive(&a, 4);
-        assert_eq!((router.route(&mut ann), router.route(&mut eve)), (Some(2), Some(4)));
-        assert_eq!(router.arrive(&a, 5), Some(4), "a second one of the same name replaces it");
-        router.leave(&a, 4);
-        assert_eq!(router.route(&mut eve), Some(5));
+        router.remove_worker(&a, 1);
+        assert_eq!(router.add_worker(&a, 3), None);
+        assert_eq!(router.route_local(&mut ann), Some(3), "back before the next event");
+        router.remove_worker(&a, 3);
+        assert_eq!(router.route_local(&mut ann), Some(2));
+        router.add_worker(&a, 4);
+        assert_eq!(
+            (router.route_local(&mut ann), router.route_local(&mut eve)),
+            (Some(2), Some(4))
+        );
+        assert_eq!(router.add_worker(&a, 5), Some(4), "a second one of the same name replaces it");
+        router.remove_worker(&a, 4);
+        assert_eq!(router.route_local(&mut eve), Some(5));
         for client in [&ann, &bob, &eve] {
             router.release(client.as_ref());
         }
-        router.leave(&a, 5);
-        router.leave(&b, 2);
-        assert!(router.workers.is_empty() && router.there.is_empty());
+        router.remove_worker(&a, 5);
+        router.remove_worker(&b, 2);
+        assert!(router.workers.is_empty() && router.by_load.is_empty());
     }
 }

@@ -10,42 +10,42 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::breaker::Breaker;
-use super::failure::Failure;
+use super::bulkhead::{Bulkhead, Bulkheads};
+use super::circuit_breaker::CircuitBreaker;
+use super::decision::Decision;
+use super::error::HookError;
 use super::headers::ClientHeaders;
-use super::lanes::{HookLane, Lanes};
-use super::question::{NotJson, Question};
-use super::signature::HookKey;
-use super::stats::{HookMeter, HookStats};
+use super::limiter::Permit;
+use super::request::{HookRequest, NotJson};
+use super::signature::SigningKey;
+use super::stats::{HookMetrics, HookStats};
 use super::transport::{HookResponse, HookTransport};
-use super::turns::HookTurn;
-use super::verdict::Verdict;
-use crate::config::{Hook, OnFailure, SecretText};
-use crate::log::Causes;
+use crate::config::{Hook, OnFailure, SecretString};
+use crate::log::LogRateLimiter;
 use crate::tasks::{self, lock};
 use crate::traces::TRACEPARENT;
 
 /// Calls of one hook that are under way at the same time, if the backend answers so many in time.
-pub(super) const CALLS_MAX: usize = 256;
+pub(super) const CONCURRENCY_MAX: usize = 256;
 /// Bytes of all calls of one hook that are under way or wait for it.
-pub(super) const WAITING_BYTES_MAX: usize = 64 << 20;
+pub(super) const PENDING_BYTES_MAX: usize = 64 << 20;
 /// Which part of the node's memory they may take, if that is less.
-const MEMORY_PART: u64 = 16;
+const MEMORY_DIVISOR: u64 = 16;
 /// Bytes that a call takes beside its content.
-const CALL_BYTES: usize = 1024;
+const CALL_OVERHEAD_BYTES: usize = 1024;
 /// The header that names the trace of a request.
-const TRACE: HeaderName = HeaderName::from_static(TRACEPARENT);
+const TRACE_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);
 /// How long SDKs wait for an answer, unless the application tells them to wait longer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SDK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of that time in which no call has its turn any more: the answer would come too late.
-const TOO_LATE: Duration = Duration::from_secs(1);
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 /// Part of the time for an answer in which any answer counts as quick.
-const QUICK_PART: u32 = 8;
+const FAST_DIVISOR: u32 = 8;
 /// Times in a row that a backend can't be reached, before it is left alone. Fewer happen while it restarts.
-const UNREACHED_MAX: u32 = 5;
+const CONNECT_FAILURES_MAX: u32 = 5;
 
 /// The verdict of a backend, or why there is none.
-pub type HookAnswer = Result<Verdict, Failure>;
+pub type HookResult = Result<Decision, HookError>;
 
 /// A call that is ready to be sent.
 #[derive(Debug)]
@@ -56,14 +56,14 @@ pub struct HookCall {
     pub(super) method: Box<str>,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    pub(super) repeatable: bool,
+    pub(super) idempotent: bool,
 }
 
 impl HookCall {
     /// Roughly the memory that it takes. Clients may have long cookies.
     fn bytes(&self) -> usize {
         let headers = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-        self.body.len() + self.method.len() + headers.sum::<usize>() + CALL_BYTES
+        self.body.len() + self.method.len() + headers.sum::<usize>() + CALL_OVERHEAD_BYTES
     }
 }
 
@@ -76,19 +76,19 @@ pub struct Backend {
     transport: HookTransport,
     runtime: Handle,
     /// Leaves the backend alone if it can't be reached.
-    breaker: Breaker,
-    lanes: Lanes,
-    places: Semaphore,
-    bytes: AtomicUsize,
-    bytes_max: usize,
-    meter: HookMeter,
-    failures: Mutex<Causes>,
+    breaker: CircuitBreaker,
+    bulkheads: Bulkheads,
+    permits: Semaphore,
+    pending_bytes: AtomicUsize,
+    pending_bytes_max: usize,
+    metrics: HookMetrics,
+    logged_errors: Mutex<LogRateLimiter>,
 }
 
 impl Backend {
     /// Requests run on the runtime of the caller. `memory`: bytes that the node may use.
     pub(super) fn new(hook: &Hook, tls: ClientConfig, stats: &HookStats, memory: u64) -> Self {
-        let key = hook.secret.as_ref().map(|secret| HookKey::new(secret.expose()));
+        let key = hook.secret.as_ref().map(|secret| SigningKey::new(secret.expose()));
         let url = hook.url.parse().expect("the configuration has checked the address");
         let agent = concat!("orbweb/", env!("CARGO_PKG_VERSION"));
         let mut headers = HeaderMap::new();
@@ -97,20 +97,20 @@ impl Backend {
         Self {
             hook: hook.clone(),
             headers,
-            transport: HookTransport::new(url, key, tls, CALLS_MAX),
+            transport: HookTransport::new(url, key, tls, CONCURRENCY_MAX),
             runtime: Handle::current(),
-            breaker: Breaker::new(UNREACHED_MAX),
-            lanes: Lanes::new(
-                CALLS_MAX,
-                hook.timeout.min(PATIENCE) / QUICK_PART,
-                hook.timeout.max(PATIENCE) / 2,
+            breaker: CircuitBreaker::new(CONNECT_FAILURES_MAX),
+            bulkheads: Bulkheads::new(
+                CONCURRENCY_MAX,
+                hook.timeout.min(SDK_TIMEOUT) / FAST_DIVISOR,
+                hook.timeout.max(SDK_TIMEOUT) / 2,
             ),
-            places: Semaphore::new(CALLS_MAX),
-            bytes: AtomicUsize::new(0),
-            bytes_max: usize::try_from(memory / MEMORY_PART)
-                .map_or(WAITING_BYTES_MAX, |part| part.min(WAITING_BYTES_MAX)),
-            meter: stats.of(&hook.name),
-            failures: Mutex::default(),
+            permits: Semaphore::new(CONCURRENCY_MAX),
+            pending_bytes: AtomicUsize::new(0),
+            pending_bytes_max: usize::try_from(memory / MEMORY_DIVISOR)
+                .map_or(PENDING_BYTES_MAX, |share| share.min(PENDING_BYTES_MAX)),
+            metrics: stats.for_hook(&hook.name),
+            logged_errors: Mutex::default(),
         }
     }
 
@@ -125,152 +125,171 @@ impl Backend {
     }
 
     /// Whether payloads may be other bytes than JSON.
-    pub fn takes_bytes(&self) -> bool {
+    pub fn accepts_binary(&self) -> bool {
         self.hook.binary_encoding
     }
 
     /// Makes a call out of what a client wants.
-    pub fn call(
+    pub fn prepare(
         &self,
-        question: &Question<'_>,
+        request: &HookRequest<'_>,
         client: Option<&ClientHeaders>,
     ) -> Result<HookCall, NotJson> {
         let body =
-            question.body(self.hook.binary_encoding, self.hook.include_connection_meta)?.into();
+            request.encode(self.hook.binary_encoding, self.hook.include_connection_meta)?.into();
         let mut headers = self.headers.clone();
         if let Some(client) = client {
             client.add_to(&mut headers, &self.hook.http_headers, &self.hook.emulated_headers);
         }
-        let trace = question.trace.map(|trace| HeaderValue::try_from(trace.to_string()));
-        headers.extend(trace.and_then(Result::ok).map(|trace| (TRACE, trace)));
-        let (client, method) = (question.client.into(), question.method.into());
-        Ok(HookCall { client, method, headers, body, repeatable: question.repeatable })
+        let trace = request.trace.map(|trace| HeaderValue::try_from(trace.to_string()));
+        headers.extend(trace.and_then(Result::ok).map(|trace| (TRACE_HEADER, trace)));
+        let (client, method) = (request.client.into(), request.method.into());
+        Ok(HookCall { client, method, headers, body, idempotent: request.idempotent })
     }
 
     /// Sends a call. The answer comes by the channel. If nobody waits there any more when the call's turn comes, it
     /// isn't sent.
-    pub fn ask(self: &Arc<Self>, call: HookCall) -> oneshot::Receiver<HookAnswer> {
-        let (mut asker, answer) = oneshot::channel();
+    pub fn send(self: &Arc<Self>, call: HookCall) -> oneshot::Receiver<HookResult> {
+        let (mut reply_tx, reply_rx) = oneshot::channel();
         let size = call.bytes();
-        if self.bytes.fetch_add(size, Ordering::Relaxed) + size > self.bytes_max {
-            self.bytes.fetch_sub(size, Ordering::Relaxed);
+        if self.pending_bytes.fetch_add(size, Ordering::Relaxed) + size > self.pending_bytes_max {
+            self.pending_bytes.fetch_sub(size, Ordering::Relaxed);
             // An error means that the client is gone.
-            let _gone = asker.send(self.ended(Err(Failure::Crowded)));
-            return answer;
+            let _gone = reply_tx.send(self.record_result(Err(HookError::QueueFull)));
+            return reply_rx;
         }
         let this = self.clone();
         let _runtime = self.runtime.enter();
-        tasks::single(async move {
-            this.meter.waiting.inc();
-            let begun = Instant::now();
-            let body = this.carry_out(&call, begun, &mut asker).await;
-            this.meter.waiting.dec();
-            this.bytes.fetch_sub(size, Ordering::Relaxed);
-            if let Some(body) = body {
-                let verdict = body.and_then(|answered| {
-                    let verdict = Verdict::read(&answered.body).map_err(Failure::Wrong)?;
-                    Ok(verdict.within(answered.trace))
+        tasks::spawn_isolated(async move {
+            this.metrics.pending.inc();
+            let started = Instant::now();
+            let response = this.execute(&call, started, &mut reply_tx).await;
+            this.metrics.pending.dec();
+            this.pending_bytes.fetch_sub(size, Ordering::Relaxed);
+            if let Some(response) = response {
+                let decision = response.and_then(|response| {
+                    let decision =
+                        Decision::parse(&response.body).map_err(HookError::InvalidResponse)?;
+                    Ok(decision.with_trace(response.trace))
                 });
-                let _gone = asker.send(this.ended(verdict));
+                let _gone = reply_tx.send(this.record_result(decision));
             }
         });
-        answer
+        reply_rx
     }
 
     /// Sends news, to which no verdict is needed. The caller sends one request after the other, and finds its own pace.
-    pub(super) async fn tell(&self, body: &Bytes, headers: HeaderMap) -> Result<(), Failure> {
-        let mut all = self.headers.clone();
-        all.extend(headers);
-        let taken = timeout(self.hook.timeout, self.transport.post(&all, body, true)).await;
-        self.ended(taken.unwrap_or(Err(Failure::Late(self.hook.timeout)))).map(drop)
+    pub(super) async fn post_webhook(
+        &self,
+        body: &Bytes,
+        headers: HeaderMap,
+    ) -> Result<(), HookError> {
+        let mut all_headers = self.headers.clone();
+        all_headers.extend(headers);
+        let result =
+            timeout(self.hook.timeout, self.transport.post(&all_headers, body, true)).await;
+        self.record_result(result.unwrap_or(Err(HookError::Timeout(self.hook.timeout)))).map(drop)
     }
 
     /// `None` if the client was gone before its turn.
-    async fn carry_out<T>(
+    async fn execute<T>(
         &self,
         call: &HookCall,
-        begun: Instant,
-        asker: &mut oneshot::Sender<T>,
-    ) -> Option<Result<HookResponse, Failure>> {
-        let patience = self.hook.timeout.max(PATIENCE);
-        let wait = patience - TOO_LATE.min(self.hook.timeout);
-        let lane = self.lanes.of(&call.method);
-        let turn = async { (lane.turns.take(&call.client).await, self.places.acquire().await) };
-        let turn = tokio::select! {
-            turn = timeout_at(begun + wait, turn) => turn,
-            () = asker.closed() => return None,
+        started: Instant,
+        reply_tx: &mut oneshot::Sender<T>,
+    ) -> Option<Result<HookResponse, HookError>> {
+        let total_timeout = self.hook.timeout.max(SDK_TIMEOUT);
+        let queue_timeout = total_timeout - RESPONSE_MARGIN.min(self.hook.timeout);
+        let bulkhead = self.bulkheads.for_method(&call.method);
+        let permit =
+            async { (bulkhead.limiter.acquire(&call.client).await, self.permits.acquire().await) };
+        let permit = tokio::select! {
+            permit = timeout_at(started + queue_timeout, permit) => permit,
+            () = reply_tx.closed() => return None,
         };
-        let Ok((turn, _place)) = turn else { return Some(Err(Failure::Unsent(wait))) };
-        if !self.breaker.allows() || !lane.breaker.allows() {
-            return Some(Err(Failure::Resting));
+        let Ok((permit, _global_permit)) = permit else {
+            return Some(Err(HookError::QueueTimeout(queue_timeout)));
+        };
+        if !self.breaker.allows_request() || !bulkhead.breaker.allows_request() {
+            return Some(Err(HookError::CircuitOpen));
         }
-        let sent = Instant::now();
-        let deadline = (sent + self.hook.timeout).min(begun + patience);
-        let post = self.transport.post(&call.headers, &call.body, call.repeatable);
-        let answer = timeout_at(deadline, post).await;
-        let answer = answer.unwrap_or(Err(Failure::Late(self.hook.timeout)));
-        self.judge(&lane, &turn, sent, answer.as_ref().err());
-        if answer.is_ok() {
-            self.meter.seconds.observe(begun.elapsed().as_secs_f64());
+        let sent_at = Instant::now();
+        let deadline = (sent_at + self.hook.timeout).min(started + total_timeout);
+        let post = self.transport.post(&call.headers, &call.body, call.idempotent);
+        let response = timeout_at(deadline, post).await;
+        let response = response.unwrap_or(Err(HookError::Timeout(self.hook.timeout)));
+        self.record_outcome(&bulkhead, &permit, sent_at, response.as_ref().err());
+        if response.is_ok() {
+            self.metrics.latency.observe(started.elapsed().as_secs_f64());
         }
-        Some(answer)
+        Some(response)
     }
 
     /// Learns from the end of a call how much the backend can do.
-    fn judge(&self, lane: &HookLane, turn: &HookTurn, sent: Instant, failure: Option<&Failure>) {
+    fn record_outcome(
+        &self,
+        bulkhead: &Bulkhead,
+        permit: &Permit,
+        sent_at: Instant,
+        error: Option<&HookError>,
+    ) {
         // A call that waited long for its turn has less time for its answer. The backend may be well.
-        if matches!(failure, Some(Failure::Late(_))) && sent.elapsed() < self.hook.timeout / 2 {
+        if matches!(error, Some(HookError::Timeout(_))) && sent_at.elapsed() < self.hook.timeout / 2
+        {
             return;
         }
-        match failure {
-            Some(Failure::Unreachable(_)) => self.breaker.failed(sent),
-            Some(failure) if failure.is_outage() => lane.breaker.failed(sent),
+        match error {
+            Some(HookError::Unreachable(_)) => self.breaker.record_failure(sent_at),
+            Some(error) if error.is_outage() => bulkhead.breaker.record_failure(sent_at),
             _ => {
-                let (reached, answers) = (self.breaker.answered(), lane.breaker.answered());
-                if reached || answers {
+                let (backend_recovered, bulkhead_recovered) =
+                    (self.breaker.record_success(), bulkhead.breaker.record_success());
+                if backend_recovered || bulkhead_recovered {
                     tracing::info!(hook = self.hook.name, "hook.answers_again");
                 }
             }
         }
-        match failure {
-            Some(failure) if failure.is_overload() => turn.failed(sent),
-            _ => turn.answered(sent),
+        match error {
+            Some(error) if error.is_overload() => permit.record_failure(sent_at),
+            _ => permit.record_success(sent_at),
         }
     }
 
     /// Counts and logs the end of a call.
-    fn ended<T>(&self, answer: Result<T, Failure>) -> Result<T, Failure> {
-        match &answer {
-            Ok(_) => &self.meter.answered,
-            Err(Failure::Crowded | Failure::Resting | Failure::Unsent(_)) => &self.meter.unsent,
-            Err(_) => &self.meter.failed,
+    fn record_result<T>(&self, result: Result<T, HookError>) -> Result<T, HookError> {
+        match &result {
+            Ok(_) => &self.metrics.answered,
+            Err(HookError::QueueFull | HookError::CircuitOpen | HookError::QueueTimeout(_)) => {
+                &self.metrics.unsent
+            }
+            Err(_) => &self.metrics.failed,
         }
         .inc();
-        if let Err(failure) = &answer {
-            self.note(failure);
+        if let Err(error) = &result {
+            self.log_error(error);
         }
-        answer
+        result
     }
 
     /// Logs a failure, unless a line has told the same within the last minute.
-    pub fn note(&self, failure: &Failure) {
-        self.log(&failure.to_string());
+    pub fn log_error(&self, error: &HookError) {
+        self.log(&error.to_string());
     }
 
     /// Logs a part of an answer that has no effect.
-    pub fn note_unused(&self, part: &str) {
-        self.log(part);
+    pub fn log_ignored(&self, reason: &str) {
+        self.log(reason);
     }
 
     fn log(&self, error: &str) {
-        let mut failures = lock(&self.failures);
-        if let Some(count) = failures.note(error) {
+        let mut logged_errors = lock(&self.logged_errors);
+        if let Some(count) = logged_errors.record(error) {
             tracing::warn!(hook = self.hook.name, count, %error, "hook.failed");
         }
     }
 }
 
-fn static_header((name, value): (&String, &SecretText)) -> Option<(HeaderName, HeaderValue)> {
+fn static_header((name, value): (&String, &SecretString)) -> Option<(HeaderName, HeaderValue)> {
     let mut value = HeaderValue::from_str(value.expose()).ok()?;
     value.set_sensitive(true);
     Some((HeaderName::from_bytes(name.as_bytes()).ok()?, value))

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 
 /// Headers that belong to one connection alone, or that the node writes itself.
-const OWN: [HeaderName; 12] = [
+const RESERVED: [HeaderName; 12] = [
     header::CONNECTION,
     header::CONTENT_ENCODING,
     header::CONTENT_LENGTH,
@@ -24,11 +24,11 @@ const OWN: [HeaderName; 12] = [
     HeaderName::from_static("keep-alive"),
 ];
 /// Headers that name the client's address.
-const ADDRESS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
+const ADDRESS_HEADERS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
 /// Bytes of the headers that a connect command may bring. A handshake has a limit of its own.
 const EMULATED_BYTES_MAX: usize = 16 * 1024;
 /// Bytes that a header takes beside its name and its value.
-const HEADER_BYTES: usize = 128;
+const HEADER_OVERHEAD_BYTES: usize = 128;
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,50 +41,54 @@ impl ClientHeaders {
     /// Bytes of memory that they take.
     pub fn bytes(&self) -> usize {
         let all = self.handshake.iter().chain(&self.emulated);
-        let each = all.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
-        size_of::<Self>() + each.sum::<usize>()
+        let sizes =
+            all.map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
+        size_of::<Self>() + sizes.sum::<usize>()
     }
 
     /// Those of a handshake that are listed; `None` if there are none. `address` is the client's own.
-    pub(super) fn of_handshake(
+    pub(super) fn from_handshake(
         headers: &HeaderMap,
         address: IpAddr,
-        listed: &[String],
+        allowlist: &[String],
     ) -> Option<Box<Self>> {
-        let mut kept = Self::default();
-        for (name, value) in chosen(headers, listed) {
-            kept.handshake.append(name.clone(), value.clone());
+        let mut captured = Self::default();
+        for (name, value) in forwardable(headers, allowlist) {
+            captured.handshake.append(name.clone(), value.clone());
         }
-        for name in ADDRESS.into_iter().filter(|name| listed.iter().any(|it| it == name)) {
-            kept.handshake.insert(HeaderName::from_static(name), naming(name, address));
+        for name in ADDRESS_HEADERS.into_iter().filter(|name| allowlist.iter().any(|it| it == name))
+        {
+            captured.handshake.insert(HeaderName::from_static(name), address_value(name, address));
         }
-        (!kept.handshake.is_empty()).then(|| Box::new(kept))
+        (!captured.handshake.is_empty()).then(|| Box::new(captured))
     }
 
     /// Adds those of a connect command that are listed. Others, and those that can't be headers, are left out.
     pub(super) fn add_emulated(
         sent: &BTreeMap<String, String>,
-        listed: &[String],
-        to: &mut Option<Box<Self>>,
+        allowlist: &[String],
+        target: &mut Option<Box<Self>>,
     ) {
-        let mut room = EMULATED_BYTES_MAX;
+        let mut budget = EMULATED_BYTES_MAX;
         for (name, value) in sent {
             let name = name.to_ascii_lowercase();
-            let is_wanted = listed.contains(&name) && !ADDRESS.contains(&&*name);
+            let is_allowed = allowlist.contains(&name) && !ADDRESS_HEADERS.contains(&&*name);
             let header = HeaderName::try_from(&name).ok().zip(HeaderValue::try_from(value).ok());
-            let Some((name, value)) = header.filter(|_| is_wanted) else { continue };
-            let Some(left) = room.checked_sub(name.as_str().len() + value.len()) else { return };
-            room = left;
-            to.get_or_insert_default().emulated.insert(name, value);
+            let Some((name, value)) = header.filter(|_| is_allowed) else { continue };
+            let Some(remaining) = budget.checked_sub(name.as_str().len() + value.len()) else {
+                return;
+            };
+            budget = remaining;
+            target.get_or_insert_default().emulated.insert(name, value);
         }
     }
 
     /// Adds to a request what its hook names. A header of the handshake counts more than one of the connect
     /// command, because a proxy in front of the node can vouch for it. Both replace what every request has.
     pub(super) fn add_to(&self, request: &mut HeaderMap, http: &[String], emulated: &[String]) {
-        for (headers, listed) in [(&self.emulated, emulated), (&self.handshake, http)] {
-            for name in listed {
-                let mut values = chosen(headers, std::slice::from_ref(name));
+        for (headers, allowlist) in [(&self.emulated, emulated), (&self.handshake, http)] {
+            for name in allowlist {
+                let mut values = forwardable(headers, std::slice::from_ref(name));
                 if let Some((name, value)) = values.next() {
                     request.insert(name.clone(), value.clone());
                 }
@@ -97,7 +101,7 @@ impl ClientHeaders {
 }
 
 /// The value by which this header names an address.
-fn naming(header: &str, address: IpAddr) -> HeaderValue {
+fn address_value(header: &str, address: IpAddr) -> HeaderValue {
     let text = match address.to_canonical() {
         IpAddr::V6(address) if header == "forwarded" => format!("for=\"[{address}]\""),
         address if header == "forwarded" => format!("for={address}"),
@@ -106,12 +110,12 @@ fn naming(header: &str, address: IpAddr) -> HeaderValue {
     HeaderValue::try_from(text).expect("an address is ASCII")
 }
 
-fn chosen<'a>(
+fn forwardable<'a>(
     headers: &'a HeaderMap,
-    listed: &'a [String],
+    allowlist: &'a [String],
 ) -> impl Iterator<Item = (&'a HeaderName, &'a HeaderValue)> {
-    let wanted = |name: &HeaderName| listed.iter().any(|it| it == name.as_str());
-    headers.iter().filter(move |(name, _)| wanted(name) && !OWN.contains(name))
+    let is_allowed = |name: &HeaderName| allowlist.iter().any(|it| it == name.as_str());
+    headers.iter().filter(move |(name, _)| is_allowed(name) && !RESERVED.contains(name))
 }
 
 #[cfg(test)]
@@ -120,62 +124,69 @@ mod tests {
 
     use super::*;
 
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+    const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
     fn list(names: &[&str]) -> Vec<String> {
         names.iter().map(ToString::to_string).collect()
     }
 
-    fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
-        let lines = lines.iter().map(|&(name, value)| (name, HeaderValue::from_static(value)));
-        lines.map(|(name, value)| (HeaderName::from_static(name), value)).collect()
+    fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
+        let pairs = pairs.iter().map(|&(name, value)| (name, HeaderValue::from_static(value)));
+        pairs.map(|(name, value)| (HeaderName::from_static(name), value)).collect()
     }
 
     #[test]
-    fn only_listed_headers_are_passed_on() {
+    fn only_listed_headers_are_forwarded() {
         let sent = headers(&[("cookie", "a=1"), ("x-other", "2"), ("host", "example.org")]);
-        let listed = list(&["cookie", "host"]);
-        let kept = ClientHeaders::of_handshake(&sent, HERE, &listed).expect("a cookie");
+        let allowlist = list(&["cookie", "host"]);
+        let captured =
+            ClientHeaders::from_handshake(&sent, CLIENT_IP, &allowlist).expect("a cookie");
         let mut request = HeaderMap::new();
-        kept.add_to(&mut request, &listed, &[]);
+        captured.add_to(&mut request, &allowlist, &[]);
         assert_eq!(request, headers(&[("cookie", "a=1")]));
-        assert_eq!(ClientHeaders::of_handshake(&sent, HERE, &list(&["origin"])), None);
+        assert_eq!(ClientHeaders::from_handshake(&sent, CLIENT_IP, &list(&["origin"])), None);
     }
 
     #[test]
-    fn no_client_can_claim_an_address() {
-        let names = list(&ADDRESS);
-        let claimed = ADDRESS.map(|name| (name, "203.0.113.7"));
-        for sent in [headers(&[]), headers(&claimed)] {
-            let mut kept = ClientHeaders::of_handshake(&sent, HERE, &names);
-            let claimed = claimed.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            ClientHeaders::add_emulated(&claimed.into(), &names, &mut kept);
+    fn clients_cannot_spoof_their_address() {
+        let names = list(&ADDRESS_HEADERS);
+        let spoofed = ADDRESS_HEADERS.map(|name| (name, "203.0.113.7"));
+        for sent in [headers(&[]), headers(&spoofed)] {
+            let mut captured = ClientHeaders::from_handshake(&sent, CLIENT_IP, &names);
+            let spoofed = spoofed.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            ClientHeaders::add_emulated(&spoofed.into(), &names, &mut captured);
             let mut request = HeaderMap::new();
-            kept.expect("its address").add_to(&mut request, &names, &names);
-            let (here, standard) = ("192.0.2.1", "for=192.0.2.1");
+            captured.expect("its address").add_to(&mut request, &names, &names);
+            let (ip, forwarded) = ("192.0.2.1", "for=192.0.2.1");
             assert_eq!(
                 request,
-                headers(&[(ADDRESS[0], here), (ADDRESS[1], here), (ADDRESS[2], standard)])
+                headers(&[
+                    (ADDRESS_HEADERS[0], ip),
+                    (ADDRESS_HEADERS[1], ip),
+                    (ADDRESS_HEADERS[2], forwarded)
+                ])
             );
         }
-        let v6 = naming("forwarded", "2001:db8::1".parse().expect("an address"));
+        let v6 = address_value("forwarded", "2001:db8::1".parse().expect("an address"));
         assert_eq!(v6, r#"for="[2001:db8::1]""#);
     }
 
     #[test]
-    fn a_header_of_the_handshake_replaces_others() {
-        let both = list(&["authorization"]);
+    fn handshake_headers_override_emulated_and_static_ones() {
+        let allowlist = list(&["authorization"]);
         let real = headers(&[("authorization", "real")]);
-        let mut kept = ClientHeaders::of_handshake(&real, HERE, &both);
+        let mut captured = ClientHeaders::from_handshake(&real, CLIENT_IP, &allowlist);
         let sent = [("Authorization", "said"), ("X-User", "root")];
         let sent = sent.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        ClientHeaders::add_emulated(&sent, &both, &mut kept);
-        let kept = kept.expect("both");
-        for (http, emulated, expected) in
-            [(&both[..], &both[..], "real"), (&[], &both, "said"), (&[], &[], "fixed")]
-        {
+        ClientHeaders::add_emulated(&sent, &allowlist, &mut captured);
+        let captured = captured.expect("both");
+        for (http, emulated, expected) in [
+            (&allowlist[..], &allowlist[..], "real"),
+            (&[], &allowlist, "said"),
+            (&[], &[], "fixed"),
+        ] {
             let mut request = headers(&[("authorization", "fixed")]);
-            kept.add_to(&mut request, http, emulated);
+            captured.add_to(&mut request, http, emulated);
             assert_eq!(request, headers(&[("authorization", expected)]));
         }
     }

@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 /// The object with its names in small letters, and without fields that are `null`. Other values stay as they are.
-pub(super) fn plain(value: &str) -> serde_json::Result<String> {
+pub(super) fn normalize(value: &str) -> serde_json::Result<String> {
     if !value.trim_start().starts_with('{') {
         return Ok(value.to_owned());
     }
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(value)?;
-    let given = fields.into_iter().filter(|(_, value)| value.get() != "null");
-    let named = given.map(|(name, value)| (name.to_ascii_lowercase(), value));
-    serde_json::to_string(&named.collect::<BTreeMap<_, _>>())
+    let present = fields.into_iter().filter(|(_, value)| value.get() != "null");
+    let lowercased = present.map(|(name, value)| (name.to_ascii_lowercase(), value));
+    serde_json::to_string(&lowercased.collect::<BTreeMap<_, _>>())
 }
 
 /// The same for a result, with what it says of subscriptions.
-pub(super) fn plain_result(value: &str) -> serde_json::Result<String> {
-    within(value, |name, value| match name {
-        "override" => within(value, |_, switch| plain(switch)),
+pub(super) fn normalize_result(value: &str) -> serde_json::Result<String> {
+    map_fields(value, |name, value| match name {
+        "override" => map_fields(value, |_, flag| normalize(flag)),
         // The names in it are those of channels.
         "subs" if value.starts_with('{') => {
             let subs: BTreeMap<String, &RawValue> = serde_json::from_str(value)?;
             let subs = subs.into_iter().map(|(channel, options)| {
-                Ok((channel, RawValue::from_string(plain_result(options.get())?)?))
+                Ok((channel, RawValue::from_string(normalize_result(options.get())?)?))
             });
             serde_json::to_string(&subs.collect::<serde_json::Result<BTreeMap<_, _>>>()?)
         }
@@ -31,21 +31,21 @@ pub(super) fn plain_result(value: &str) -> serde_json::Result<String> {
     })
 }
 
-/// A plain object whose values `change` has changed.
-fn within(
+/// A plain object whose values `transform` has changed.
+fn map_fields(
     value: &str,
-    change: impl Fn(&str, &str) -> serde_json::Result<String>,
+    transform: impl Fn(&str, &str) -> serde_json::Result<String>,
 ) -> serde_json::Result<String> {
-    let value = plain(value)?;
+    let value = normalize(value)?;
     if !value.starts_with('{') {
         return Ok(value);
     }
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(&value)?;
-    let changed = fields.into_iter().map(|(name, value)| {
-        let value = RawValue::from_string(change(&name, value.get())?)?;
+    let transformed = fields.into_iter().map(|(name, value)| {
+        let value = RawValue::from_string(transform(&name, value.get())?)?;
         Ok((name, value))
     });
-    serde_json::to_string(&changed.collect::<serde_json::Result<BTreeMap<_, _>>>()?)
+    serde_json::to_string(&transformed.collect::<serde_json::Result<BTreeMap<_, _>>>()?)
 }
 
 #[cfg(test)]
@@ -53,19 +53,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_plain_and_values_stay() {
-        let given = r#" {"Code": 4, "reason": null, "Data": {"A": null, "b": [1.10]}}"#;
-        assert_eq!(plain(given).expect("JSON"), r#"{"code":4,"data":{"A": null, "b": [1.10]}}"#);
-        assert_eq!(plain("[]").expect("JSON"), "[]");
-        assert!(plain("{").is_err());
+    fn names_are_normalized_and_values_are_unchanged() {
+        let input = r#" {"Code": 4, "reason": null, "Data": {"A": null, "b": [1.10]}}"#;
+        assert_eq!(
+            normalize(input).expect("JSON"),
+            r#"{"code":4,"data":{"A": null, "b": [1.10]}}"#
+        );
+        assert_eq!(normalize("[]").expect("JSON"), "[]");
+        assert!(normalize("{").is_err());
     }
 
     #[test]
-    fn options_of_subscriptions_are_plain_too() {
-        let given = r#"{"Subs":{"News":{"Info":{"A":1},"Override":{"Presence":{"Value":false},"x":null}}}}"#;
+    fn subscription_options_are_normalized_too() {
+        let input = r#"{"Subs":{"News":{"Info":{"A":1},"Override":{"Presence":{"Value":false},"x":null}}}}"#;
         let expected =
             r#"{"subs":{"News":{"info":{"A":1},"override":{"presence":{"value":false}}}}}"#;
-        assert_eq!(plain_result(given).expect("JSON"), expected);
-        assert_eq!(plain_result(r#"{"subs":[]}"#).expect("JSON"), r#"{"subs":[]}"#);
+        assert_eq!(normalize_result(input).expect("JSON"), expected);
+        assert_eq!(normalize_result(r#"{"subs":[]}"#).expect("JSON"), r#"{"subs":[]}"#);
     }
 }

@@ -1,28 +1,28 @@
 //! Hooks: the node asks a backend about clients by HTTP, in the shapes of Centrifugo's proxies. The gateway asks
 //! here on behalf of its clients, and never waits: it gets the verdict when it is there.
 //!
-//! - `question` and `verdict`: the two sides of the conversation.
-//! - [`news`]: tells a backend what has happened.
+//! - `request` and `decision`: the two sides of the conversation.
+//! - [`webhooks`]: tells a backend what has happened.
 //! - `headers`: those of the client that go with a question.
 //! - `backend`: one address, with the calls that wait for it.
-//! - `turns` finds out how much a backend can do at the same time, and `lanes` has the kinds of questions apart.
-//! - `breaker` leaves an address alone that doesn't answer, `transport` sends requests, and `signature` signs them.
+//! - `limiter` finds out how much a backend can do at the same time, and `bulkhead` has the kinds of questions apart.
+//! - `circuit_breaker` leaves an address alone that doesn't answer, `transport` sends requests, and `signature` signs them.
 //!   None of these knows what a hook is for.
 mod backend;
-mod breaker;
-mod failure;
+mod bulkhead;
+mod circuit_breaker;
+mod decision;
+mod error;
 mod headers;
-mod lanes;
 mod lenient_json;
-pub mod news;
-mod question;
+mod limiter;
+mod request;
 mod signature;
 mod stats;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod turns;
-mod verdict;
+pub mod webhooks;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,15 +32,15 @@ use axum::http::HeaderMap;
 use rustls::RootCertStore;
 
 use crate::config::{Config, Hook, HookName};
-use crate::memory::Memory;
-use crate::trust::{client_config, trusting};
+use crate::memory::MemoryBudget;
+use crate::root_cas::{client_config, client_config_with_roots};
 
-pub use backend::{Backend, HookAnswer, HookCall};
-pub use failure::Failure;
+pub use backend::{Backend, HookCall, HookResult};
+pub use decision::{BackendError, Decision};
+pub use error::HookError;
 pub use headers::ClientHeaders;
-pub use question::{NotJson, Question};
+pub use request::{HookRequest, NotJson};
 pub use stats::HookStats;
-pub use verdict::{Refused, Verdict};
 
 /// All backends of a node. A clone has the same ones.
 #[derive(Debug, Clone, Default)]
@@ -53,9 +53,9 @@ pub struct Hooks {
     send: HookName,
     gatewayworker: HookName,
     /// The headers of handshakes that any backend gets, in small letters.
-    kept: Vec<String>,
+    forwarded_headers: Vec<String>,
     /// The same for the headers in connect commands.
-    emulated: Vec<String>,
+    emulated_headers: Vec<String>,
 }
 
 impl Hooks {
@@ -67,12 +67,12 @@ impl Hooks {
         }
         let tls = match hooks.iter().any(|hook| hook.url.starts_with("https:")) {
             true => client_config()?,
-            false => trusting(RootCertStore::empty()),
+            false => client_config_with_roots(RootCertStore::empty()),
         };
-        let memory = Memory::of_process(config.memory_max.map(|size| size.0)).max();
+        let memory = MemoryBudget::for_process(config.memory_max.map(|size| size.0)).max();
         let backend = |hook| Arc::new(Backend::new(hook, tls.clone(), stats, memory));
-        let names = |of: fn(&Hook) -> &Vec<String>| {
-            let mut names: Vec<_> = hooks.iter().flat_map(of).cloned().collect();
+        let names = |field: fn(&Hook) -> &Vec<String>| {
+            let mut names: Vec<_> = hooks.iter().flat_map(field).cloned().collect();
             names.sort_unstable();
             names.dedup();
             names
@@ -84,8 +84,8 @@ impl Hooks {
             rpc: config.client.rpc_hook.clone(),
             send: config.client.send_hook.clone(),
             gatewayworker: config.gatewayworker.connect_hook.clone(),
-            kept: names(|hook| &hook.http_headers),
-            emulated: names(|hook| &hook.emulated_headers),
+            forwarded_headers: names(|hook| &hook.http_headers),
+            emulated_headers: names(|hook| &hook.emulated_headers),
         })
     }
 
@@ -95,46 +95,50 @@ impl Hooks {
     }
 
     /// The backend of a hook that a channel's options name.
-    pub fn of(&self, name: &HookName) -> Option<&Arc<Backend>> {
+    pub fn get(&self, name: &HookName) -> Option<&Arc<Backend>> {
         self.backends.get(name.get()?)
     }
 
     /// The backend that says who a client without a token is.
     pub fn connect(&self) -> Option<&Arc<Backend>> {
-        self.of(&self.connect)
+        self.get(&self.connect)
     }
 
     /// The backend that is asked when a connection ends.
     pub fn refresh(&self) -> Option<&Arc<Backend>> {
-        self.of(&self.refresh)
+        self.get(&self.refresh)
     }
 
     /// The backend that answers methods.
     pub fn rpc(&self) -> Option<&Arc<Backend>> {
-        self.of(&self.rpc)
+        self.get(&self.rpc)
     }
 
     /// The backend that gets messages without an answer.
     pub fn send(&self) -> Option<&Arc<Backend>> {
-        self.of(&self.send)
+        self.get(&self.send)
     }
 
     /// The backend that is asked whether a client of GatewayWorker may come in.
     pub fn gatewayworker(&self) -> Option<&Arc<Backend>> {
-        self.of(&self.gatewayworker)
+        self.get(&self.gatewayworker)
     }
 
     /// The headers of a handshake that some backend gets; `None` if there are none. `address` is the client's own.
-    pub fn keep(&self, headers: &HeaderMap, address: IpAddr) -> Option<Box<ClientHeaders>> {
-        ClientHeaders::of_handshake(headers, address, &self.kept)
+    pub fn capture_headers(
+        &self,
+        headers: &HeaderMap,
+        address: IpAddr,
+    ) -> Option<Box<ClientHeaders>> {
+        ClientHeaders::from_handshake(headers, address, &self.forwarded_headers)
     }
 
     /// Adds the headers of a connect command that some backend gets.
-    pub fn add_emulated(
+    pub fn add_emulated_headers(
         &self,
-        sent: &BTreeMap<String, String>,
-        to: &mut Option<Box<ClientHeaders>>,
+        headers: &BTreeMap<String, String>,
+        target: &mut Option<Box<ClientHeaders>>,
     ) {
-        ClientHeaders::add_emulated(sent, &self.emulated, to);
+        ClientHeaders::add_emulated(headers, &self.emulated_headers, target);
     }
 }

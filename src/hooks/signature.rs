@@ -7,14 +7,14 @@ pub(super) const HEADER: HeaderName = HeaderName::from_static("x-orbweb-signatur
 
 /// The key that the nodes and the backend share.
 #[derive(Debug, Clone)]
-pub(super) struct HookKey(hmac::Key);
+pub(super) struct SigningKey(hmac::Key);
 
-impl HookKey {
+impl SigningKey {
     pub(super) fn new(secret: &str) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()))
     }
 
-    /// The value of the header: `t=SECONDS,v1=HEX`. The signed text is the seconds, a dot, and the body.
+    /// The value of the header: `t=LATENCY_BUCKETS,v1=HEX`. The signed text is the seconds, a dot, and the body.
     pub(super) fn sign(&self, unix_seconds: u64, body: &[u8]) -> HeaderValue {
         let mut context = hmac::Context::with_key(&self.0);
         context.update(format!("{unix_seconds}.").as_bytes());
@@ -31,9 +31,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_over_time_and_body() {
+    fn the_signature_covers_timestamp_and_body() {
         // printf '1766381212.{"user":"42"}' | openssl dgst -sha256 -hmac 0123456789abcdef0123456789abcdef
-        let key = HookKey::new("0123456789abcdef0123456789abcdef");
+        let key = SigningKey::new("0123456789abcdef0123456789abcdef");
         let signed = key.sign(1_766_381_212, br#"{"user":"42"}"#);
         assert_eq!(
             signed,

@@ -7,7 +7,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 /// Upper ends of the classes of answer times, in seconds.
-const SECONDS: [f64; 10] = [0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
+const LATENCY_BUCKETS: [f64; 10] = [0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct HookLabel {
@@ -24,27 +24,28 @@ struct CallLabels {
 #[derive(Clone, Debug)]
 pub struct HookStats {
     calls: Family<CallLabels, Counter>,
-    waiting: Family<HookLabel, Gauge>,
-    seconds: Family<HookLabel, Histogram>,
+    pending: Family<HookLabel, Gauge>,
+    latency: Family<HookLabel, Histogram>,
 }
 
 /// The metrics of one hook.
 #[derive(Clone, Debug)]
-pub(super) struct HookMeter {
+pub(super) struct HookMetrics {
     /// Calls that got an answer, that failed, and that were never sent.
     pub(super) answered: Counter,
     pub(super) failed: Counter,
     pub(super) unsent: Counter,
     /// Calls that wait for an answer now.
-    pub(super) waiting: Gauge,
+    pub(super) pending: Gauge,
     /// How long answers took.
-    pub(super) seconds: Histogram,
+    pub(super) latency: Histogram,
 }
 
 impl Default for HookStats {
     fn default() -> Self {
-        let seconds = Family::new_with_constructor((|| Histogram::new(SECONDS)) as fn() -> _);
-        Self { calls: Family::default(), waiting: Family::default(), seconds }
+        let latency =
+            Family::new_with_constructor((|| Histogram::new(LATENCY_BUCKETS)) as fn() -> _);
+        Self { calls: Family::default(), pending: Family::default(), latency }
     }
 }
 
@@ -56,24 +57,24 @@ impl HookStats {
                     hook.failed in the log";
         registry.register("orbweb_hook_calls", help, stats.calls.clone());
         let help = "Calls of hooks that wait for an answer now. Growing: your backend is slower than clients ask";
-        registry.register("orbweb_hook_waiting", help, stats.waiting.clone());
+        registry.register("orbweb_hook_waiting", help, stats.pending.clone());
         let help = "Seconds until your backend answered a hook. Clients wait that long, too. Growing: it is overloaded";
-        registry.register("orbweb_hook_seconds", help, stats.seconds.clone());
+        registry.register("orbweb_hook_seconds", help, stats.latency.clone());
         stats
     }
 
-    pub(super) fn of(&self, hook: &str) -> HookMeter {
-        let ended = |result| {
+    pub(super) fn for_hook(&self, hook: &str) -> HookMetrics {
+        let counter = |result| {
             let labels = CallLabels { hook: hook.to_owned(), result };
             self.calls.get_or_create(&labels).clone()
         };
         let hook = HookLabel { hook: hook.to_owned() };
-        HookMeter {
-            answered: ended("answered"),
-            failed: ended("failed"),
-            unsent: ended("unsent"),
-            waiting: self.waiting.get_or_create(&hook).clone(),
-            seconds: self.seconds.get_or_create(&hook).clone(),
+        HookMetrics {
+            answered: counter("answered"),
+            failed: counter("failed"),
+            unsent: counter("unsent"),
+            pending: self.pending.get_or_create(&hook).clone(),
+            latency: self.latency.get_or_create(&hook).clone(),
         }
     }
 }

@@ -12,80 +12,80 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::backend::{Backend, CALLS_MAX, HookAnswer, HookCall};
-use super::failure::Failure;
-use super::news::{BATCHES_MAX, PlainForm, Recipient, Reports, tell};
-use super::question::Question;
+use super::backend::{Backend, CONCURRENCY_MAX, HookCall, HookResult};
+use super::decision::Decision;
+use super::error::HookError;
+use super::request::HookRequest;
 use super::stats::HookStats;
-use super::verdict::Verdict;
-use crate::config::{HookList, setting::Raw, setting::Setting as _};
-use crate::mailbox::CoreSender;
-use crate::protocol::backend::{BackendEvent, EventBatch, EventKind, Wanted};
+use super::webhooks::{BATCHES_MAX, LocalEvents, NativeFormat, WebhookEndpoint, dispatch};
+use crate::config::{HookList, value::Raw, value::SettingValue as _};
+use crate::mailbox::EngineSender;
+use crate::protocol::backend::{BackendEvent, EventBatch, EventFilter, EventKind};
 use crate::protocol::ids::Slot;
-use crate::protocol::time::wall;
-use crate::trust::trusting;
+use crate::protocol::time::wall_time;
+use crate::root_cas::client_config_with_roots;
 
 /// The reaction of a server to a request.
 #[derive(Clone, Copy, Debug)]
 enum Reply {
     /// Answers with this status line and body.
-    With(&'static str, &'static str),
+    Respond(&'static str, &'static str),
     /// Closes the connection.
     Close,
     /// Never answers.
-    Nothing,
+    Hang,
     /// Allows it after a while.
     Slow,
 }
-use Reply::{Close, Nothing, Slow, With};
+use Reply::{Close, Hang, Respond, Slow};
 
-const TENTH: Duration = Duration::from_millis(100);
-const YES: Reply = With("200 OK", r#"{"result":{}}"#);
+const TIMEOUT: Duration = Duration::from_millis(100);
+const ALLOW: Reply = Respond("200 OK", r#"{"result":{}}"#);
 
 /// Everything that a server has seen.
 #[derive(Default, Debug)]
-struct Seen {
+struct Received {
     connections: usize,
     requests: Vec<String>,
 }
 
 /// A server that handles each request by the next of `replies`, and all others by the last.
-async fn server(replies: &[Reply]) -> (SocketAddr, Arc<Mutex<Seen>>) {
+async fn mock_server(replies: &[Reply]) -> (SocketAddr, Arc<Mutex<Received>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
-    let (seen, replies) = (
-        Arc::<Mutex<Seen>>::default(),
+    let (received, replies) = (
+        Arc::<Mutex<Received>>::default(),
         Arc::new(Mutex::new(VecDeque::from_iter(replies.iter().copied()))),
     );
-    let noted = seen.clone();
+    let shared = received.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            noted.lock().expect("no panic").connections += 1;
-            tokio::spawn(serve(stream, noted.clone(), replies.clone()));
+            shared.lock().expect("no panic").connections += 1;
+            tokio::spawn(serve(stream, shared.clone(), replies.clone()));
         }
     });
-    (address, seen)
+    (address, received)
 }
 
 async fn serve(
     mut stream: TcpStream,
-    seen: Arc<Mutex<Seen>>,
+    received: Arc<Mutex<Received>>,
     replies: Arc<Mutex<VecDeque<Reply>>>,
 ) {
-    while let Some(request) = read(&mut stream).await {
-        seen.lock().expect("no panic").requests.push(request);
+    while let Some(request) = read_request(&mut stream).await {
+        received.lock().expect("no panic").requests.push(request);
         let reply = {
             let replies = &mut *replies.lock().expect("no panic");
             let next = *replies.front().expect("a reply");
             if replies.len() > 1 { replies.pop_front() } else { Some(next) }
         };
         match reply.expect("a reply") {
-            With(status, body) => {
+            Respond(status, body) => {
                 let length = body.len();
-                let answer = format!(
+                let response = format!(
                     "HTTP/1.1 {status}\r\ncontent-length: {length}\r\nlocation: /other\r\n\r\n{body}"
                 );
-                stream.write_all(answer.as_bytes()).await.expect("the client reads");
+                stream.write_all(response.as_bytes()).await.expect("the client reads");
             }
             Slow => {
                 sleep(Duration::from_millis(100)).await;
@@ -95,12 +95,12 @@ async fn serve(
                     .expect("it reads");
             }
             Close => return,
-            Nothing => std::future::pending().await,
+            Hang => std::future::pending().await,
         }
     }
 }
 
-async fn read(stream: &mut TcpStream) -> Option<String> {
+async fn read_request(stream: &mut TcpStream) -> Option<String> {
     let (mut request, mut buffer) = (Vec::new(), vec![0; 4096]);
     loop {
         let count = stream.read(&mut buffer).await.ok().filter(|count| *count > 0)?;
@@ -115,88 +115,88 @@ async fn read(stream: &mut TcpStream) -> Option<String> {
 }
 
 /// The backend at an address, with more fields of its hook.
-fn backend(address: SocketAddr, more: &str) -> Arc<Backend> {
+fn backend(address: SocketAddr, extra: &str) -> Arc<Backend> {
     crate::stepped_clock::start();
-    let list = format!(r#"[{{ name = "test", url = "http://{address}/hook", {more} }}]"#);
+    let list = format!(r#"[{{ name = "test", url = "http://{address}/hook", {extra} }}]"#);
     let HookList(hooks) = HookList::read(Raw::Text(&list)).expect("a hook");
-    let (tls, stats) = (trusting(RootCertStore::empty()), HookStats::default());
+    let (tls, stats) = (client_config_with_roots(RootCertStore::empty()), HookStats::default());
     Arc::new(Backend::new(&hooks[0], tls, &stats, 1 << 30))
 }
 
-async fn ask(backend: &Arc<Backend>, repeatable: bool) -> HookAnswer {
-    let question = Question { client: "c", repeatable, ..Question::default() };
-    let call = backend.call(&question, None).expect("no payload");
-    backend.ask(call).await.expect("an answer")
+async fn send_call(backend: &Arc<Backend>, idempotent: bool) -> HookResult {
+    let request = HookRequest { client: "c", idempotent, ..HookRequest::default() };
+    let call = backend.prepare(&request, None).expect("no payload");
+    backend.send(call).await.expect("an answer")
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_are_kept_and_requests_are_signed() {
-    let (address, seen) = server(&[YES]).await;
-    let more = r#"secret = "0123456789abcdef0123456789abcdef", static_headers = { X-Key = "k" }"#;
-    let backend = backend(address, more);
+async fn connections_are_reused_and_requests_are_signed() {
+    let (address, received) = mock_server(&[ALLOW]).await;
+    let extra = r#"secret = "0123456789abcdef0123456789abcdef", static_headers = { X-Key = "k" }"#;
+    let backend = backend(address, extra);
     for _ in 0..3 {
-        assert!(matches!(ask(&backend, false).await, Ok(Verdict::Allowed(Some(_), None))));
+        assert!(matches!(send_call(&backend, false).await, Ok(Decision::Allowed(Some(_), None))));
     }
-    let seen = seen.lock().expect("no panic");
-    assert_eq!((seen.connections, seen.requests.len()), (1, 3));
+    let received = received.lock().expect("no panic");
+    assert_eq!((received.connections, received.requests.len()), (1, 3));
     for part in [
         "POST /hook ",
         "x-key: k\r\n",
         "x-orbweb-signature: t=",
         "content-type: application/json\r\n",
     ] {
-        assert!(seen.requests[0].contains(part), "{part}: {}", seen.requests[0]);
+        assert!(received.requests[0].contains(part), "{part}: {}", received.requests[0]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_questions_are_sent_again_after_a_connection_closed() {
-    for (repeatable, requests) in [(true, 3), (false, 2)] {
-        let (address, seen) = server(&[YES, Close, YES]).await;
+async fn only_idempotent_requests_are_retried_after_a_connection_closes() {
+    for (idempotent, requests) in [(true, 3), (false, 2)] {
+        let (address, received) = mock_server(&[ALLOW, Close, ALLOW]).await;
         let backend = backend(address, "");
-        assert!(ask(&backend, false).await.is_ok());
-        let answer = ask(&backend, repeatable).await;
-        assert_eq!(answer.is_ok(), repeatable, "{answer:?}");
-        assert_eq!(seen.lock().expect("no panic").requests.len(), requests);
+        assert!(send_call(&backend, false).await.is_ok());
+        let response = send_call(&backend, idempotent).await;
+        assert_eq!(response.is_ok(), idempotent, "{response:?}");
+        assert_eq!(received.lock().expect("no panic").requests.len(), requests);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn wrong_answers_are_failures() {
+async fn invalid_responses_are_errors() {
     let long: &'static str = "1".repeat(2 << 20).leak();
     for (reply, expected) in [
-        (With("302 Found", ""), "status 302; 200 is expected, and no redirect"),
-        (With("500 Oops", ""), "status 500"),
-        (With("200 OK", long), "has more than 1048576 bytes"),
-        (With("200 OK", "<html>"), "can't be used"),
+        (Respond("302 Found", ""), "status 302; 200 is expected, and no redirect"),
+        (Respond("500 Oops", ""), "status 500"),
+        (Respond("200 OK", long), "has more than 1048576 bytes"),
+        (Respond("200 OK", "<html>"), "can't be used"),
         (Close, "it gave no answer"),
-        (Nothing, "didn't answer within 100ms"),
+        (Hang, "didn't answer within 100ms"),
     ] {
-        let (address, seen) = server(&[reply]).await;
-        let answer = ask(&backend(address, r#"timeout = "100ms""#), false).await;
-        let told = answer.expect_err(expected).to_string();
-        assert!(told.contains(expected), "{told}");
-        assert_eq!(seen.lock().expect("no panic").requests.len(), 1, "{expected}");
+        let (address, received) = mock_server(&[reply]).await;
+        let response = send_call(&backend(address, r#"timeout = "100ms""#), false).await;
+        let message = response.expect_err(expected).to_string();
+        assert!(message.contains(expected), "{message}");
+        assert_eq!(received.lock().expect("no panic").requests.len(), 1, "{expected}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_backend_is_left_alone() {
+async fn an_unreachable_backend_opens_the_circuit_breaker() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
     drop(listener);
     let backend = backend(address, "");
-    let mut told = Vec::new();
-    while told.last() != Some(&Failure::Resting) {
-        assert!(told.len() < 20, "{told:?}");
-        told.push(ask(&backend, true).await.expect_err("nobody is there"));
+    let mut errors = Vec::new();
+    while errors.last() != Some(&HookError::CircuitOpen) {
+        assert!(errors.len() < 20, "{errors:?}");
+        errors.push(send_call(&backend, true).await.expect_err("nobody is there"));
     }
-    assert!(matches!(told[0], Failure::Unreachable(_)) && told.len() > 2, "{told:?}");
+    assert!(matches!(errors[0], HookError::Unreachable(_)) && errors.len() > 2, "{errors:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_wait_in_a_queue_that_has_an_end() {
-    let (address, _seen) = server(&[Nothing]).await;
+async fn the_call_queue_is_bounded() {
+    let (address, _received) = mock_server(&[Hang]).await;
     let backend = backend(address, r#"timeout = "10s""#);
     let body = Bytes::from(vec![b' '; 1 << 19]);
     let cookie = HeaderValue::from_str(&"x".repeat(1 << 19)).expect("visible letters");
@@ -205,55 +205,59 @@ async fn calls_wait_in_a_queue_that_has_an_end() {
         method: "".into(),
         headers: [(header::COOKIE, cookie.clone())].into_iter().collect(),
         body: body.clone(),
-        repeatable: false,
+        idempotent: false,
     };
-    let mut waiting: Vec<_> = (0..63).map(|_| backend.ask(call())).collect();
-    let last = backend.ask(call()).await;
-    assert!(matches!(last, Ok(Err(Failure::Crowded))), "{last:?}");
-    assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()), "the others wait");
+    let mut waiting: Vec<_> = (0..63).map(|_| backend.send(call())).collect();
+    let last = backend.send(call()).await;
+    assert!(matches!(last, Ok(Err(HookError::QueueFull))), "{last:?}");
+    assert!(waiting.iter_mut().all(|response| response.try_recv().is_err()), "the others wait");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_is_taken_back_if_its_client_leaves_before_its_turn() {
-    let (address, seen) = server(&[Slow]).await;
+async fn a_queued_call_is_cancelled_when_its_client_leaves() {
+    let (address, received) = mock_server(&[Slow]).await;
     let backend = backend(address, r#"timeout = "10s""#);
-    let question = Question::default();
-    let call = || backend.ask(backend.call(&question, None).expect("no payload"));
-    let under_way: Vec<_> = (0..CALLS_MAX).map(|_| call()).collect();
+    let request = HookRequest::default();
+    let call = || backend.send(backend.prepare(&request, None).expect("no payload"));
+    let in_flight: Vec<_> = (0..CONCURRENCY_MAX).map(|_| call()).collect();
     drop(call());
     let last = call();
-    for answer in under_way.into_iter().chain([last]) {
-        assert!(matches!(answer.await, Ok(Ok(_))));
+    for response in in_flight.into_iter().chain([last]) {
+        assert!(matches!(response.await, Ok(Ok(_))));
     }
-    assert_eq!(seen.lock().expect("no panic").requests.len(), CALLS_MAX + 1);
+    assert_eq!(received.lock().expect("no panic").requests.len(), CONCURRENCY_MAX + 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_method_does_not_concern_the_others() {
-    let (address, seen) = server(&[Nothing, Nothing, Nothing, Nothing, YES]).await;
+async fn a_slow_method_does_not_affect_the_others() {
+    let (address, received) = mock_server(&[Hang, Hang, Hang, Hang, ALLOW]).await;
     let backend = backend(address, r#"timeout = "100ms""#);
     let call = |method| {
-        let question = Question { client: "c", method, ..Question::default() };
-        backend.ask(backend.call(&question, None).expect("no payload"))
+        let request = HookRequest { client: "c", method, ..HookRequest::default() };
+        backend.send(backend.prepare(&request, None).expect("no payload"))
     };
     let slow: Vec<_> = (0..4).map(|_| call("report")).collect();
-    for answer in slow {
-        assert_eq!(answer.await.expect("an answer").err(), Some(Failure::Late(TENTH)));
+    for response in slow {
+        assert_eq!(response.await.expect("an answer").err(), Some(HookError::Timeout(TIMEOUT)));
     }
     assert!(call("like").await.expect("an answer").is_ok());
-    assert_eq!(seen.lock().expect("no panic").requests.len(), 5);
+    assert_eq!(received.lock().expect("no panic").requests.len(), 5);
 }
 
 /// A backend that is told everything.
-fn everything(backend: Arc<Backend>) -> Recipient {
-    Recipient { backend, form: Arc::new(PlainForm(Wanted::default())), reports: None }
+fn endpoint(backend: Arc<Backend>) -> WebhookEndpoint {
+    WebhookEndpoint {
+        backend,
+        format: Arc::new(NativeFormat(EventFilter::default())),
+        local_queue: None,
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_that_a_backend_does_not_take_come_in_shorter_requests() {
-    let refuses = With("413 Payload Too Large", "");
-    let (address, seen) = server(&[refuses, refuses, YES]).await;
-    let (batches, news) = mpsc::channel(BATCHES_MAX);
+async fn refused_events_are_resent_in_smaller_requests() {
+    let refusal = Respond("413 Payload Too Large", "");
+    let (address, received) = mock_server(&[refusal, refusal, ALLOW]).await;
+    let (batch_tx, batch_rx) = mpsc::channel(BATCHES_MAX);
     for slot in 0..32 {
         let event = |number| BackendEvent {
             id: format!("{slot}-{number}"),
@@ -261,21 +265,21 @@ async fn events_that_a_backend_does_not_take_come_in_shorter_requests() {
             ago_ms: 0,
         };
         let (number, events) = (slot.into(), (0..4).map(event).collect());
-        batches.try_send(EventBatch { slot: Slot(slot), number, events }).expect("room");
+        batch_tx.try_send(EventBatch { slot: Slot(slot), number, events }).expect("room");
     }
-    let (core, mut told) = CoreSender::channel();
-    let recipients = vec![everything(backend(address, ""))];
-    let telling = tell(news, recipients, Reports::default(), core, wall);
-    let confirmed = async {
+    let (core, mut core_rx) = EngineSender::channel();
+    let endpoints = vec![endpoint(backend(address, ""))];
+    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), core, wall_time);
+    let acknowledged = async {
         for _ in 0..32 {
-            told.recv().await.expect("the backend takes all");
+            core_rx.recv().await.expect("the backend takes all");
         }
     };
     tokio::select! {
-        () = telling => panic!("the cores are there"),
-        () = confirmed => {}
+        () = dispatcher => panic!("the cores are there"),
+        () = acknowledged => {}
     }
-    let requests = std::mem::take(&mut seen.lock().expect("no panic").requests);
+    let requests = std::mem::take(&mut received.lock().expect("no panic").requests);
     let sizes: Vec<usize> = requests.iter().map(|it| it.matches("\"dropped\"").count()).collect();
     assert_eq!(
         sizes,
@@ -285,27 +289,27 @@ async fn events_that_a_backend_does_not_take_come_in_shorter_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_event_that_a_backend_refuses_does_not_hold_the_others_up() {
-    let refuses = With("400 Bad Request", "");
-    let replies = [[refuses; 7].as_slice(), &[YES]].concat();
-    let (address, _seen) = server(&replies).await;
-    let (batches, news) = mpsc::channel(BATCHES_MAX);
+async fn a_refused_event_does_not_block_the_others() {
+    let refusal = Respond("400 Bad Request", "");
+    let replies = [[refusal; 7].as_slice(), &[ALLOW]].concat();
+    let (address, _received) = mock_server(&replies).await;
+    let (batch_tx, batch_rx) = mpsc::channel(BATCHES_MAX);
     for slot in 0..64 {
         let (id, kind) = (slot.to_string(), EventKind::Dropped { count: 1 });
         let events = vec![BackendEvent { id, kind, ago_ms: 0 }];
-        batches.try_send(EventBatch { slot: Slot(slot), number: 1, events }).expect("room");
+        batch_tx.try_send(EventBatch { slot: Slot(slot), number: 1, events }).expect("room");
     }
-    let (core, mut told) = CoreSender::channel();
-    let recipients = vec![everything(backend(address, ""))];
-    let telling = tell(news, recipients, Reports::default(), core, wall);
-    let confirmed = async {
+    let (core, mut core_rx) = EngineSender::channel();
+    let endpoints = vec![endpoint(backend(address, ""))];
+    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), core, wall_time);
+    let acknowledged = async {
         for _ in 0..63 {
-            told.recv().await.expect("the backend takes them");
+            core_rx.recv().await.expect("the backend takes them");
         }
     };
     tokio::select! {
-        () = telling => panic!("the cores are there"),
-        () = confirmed => {}
+        () = dispatcher => panic!("the cores are there"),
+        () = acknowledged => {}
         () = sleep(Duration::from_secs(6)) => panic!("the pauses grow"),
     }
 }

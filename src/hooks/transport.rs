@@ -11,13 +11,13 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 
-use super::failure::Failure;
-use super::signature::{self, HookKey};
+use super::error::HookError;
+use super::signature::{self, SigningKey};
 use crate::protocol::time;
 use crate::traces::{TRACEPARENT, TraceContext};
 
 /// Longest answer in bytes. It may have data for each channel of a client.
-pub(super) const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+pub(super) const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// How long a connection is kept without a request. Gunicorn closes its own after 2 s, Node.js and uvicorn after
 /// 5 s. A request that goes out just then would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -27,7 +27,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 pub(super) struct HookTransport {
     client: Client<HttpsConnector<HttpConnector>, Body>,
     url: Uri,
-    key: Option<HookKey>,
+    key: Option<SigningKey>,
 }
 
 /// An answer with a good status.
@@ -42,7 +42,7 @@ impl HookTransport {
     /// A transport that keeps up to `connections`. `key` signs the requests.
     pub(super) fn new(
         url: Uri,
-        key: Option<HookKey>,
+        key: Option<SigningKey>,
         tls: ClientConfig,
         connections: usize,
     ) -> Self {
@@ -59,40 +59,41 @@ impl HookTransport {
     }
 
     /// Sends JSON, and returns the answer. If a connection closes before the request is on its way,
-    /// another one carries it. After that, it is sent again only if it is `repeatable`.
+    /// another one carries it. After that, it is sent again only if it is `idempotent`.
     pub(super) async fn post(
         &self,
         headers: &HeaderMap,
         body: &Bytes,
-        repeatable: bool,
-    ) -> Result<HookResponse, Failure> {
-        let mut sent = self.client.request(self.request(headers, body)).await;
-        if repeatable && sent.as_ref().is_err_and(|error| !error.is_connect()) {
-            sent = self.client.request(self.request(headers, body)).await;
+        idempotent: bool,
+    ) -> Result<HookResponse, HookError> {
+        let mut result = self.client.request(self.build_request(headers, body)).await;
+        if idempotent && result.as_ref().is_err_and(|error| !error.is_connect()) {
+            result = self.client.request(self.build_request(headers, body)).await;
         }
-        let answer = sent.map_err(|error| {
-            let failure = if error.is_connect() { Failure::Unreachable } else { Failure::Lost };
+        let response = result.map_err(|error| {
+            let variant =
+                if error.is_connect() { HookError::Unreachable } else { HookError::ConnectionLost };
             // With its causes, which say what is wrong.
-            failure(format!("{:#}", anyhow::Error::new(error)))
+            variant(format!("{:#}", anyhow::Error::new(error)))
         })?;
-        if !answer.status().is_success() {
-            return Err(Failure::Status(answer.status().as_u16()));
+        if !response.status().is_success() {
+            return Err(HookError::Status(response.status().as_u16()));
         }
-        let trace = answer.headers().get(TRACEPARENT).and_then(|trace| trace.to_str().ok());
-        let trace = trace.and_then(TraceContext::read).filter(|trace| trace.recorded);
-        let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES_MAX).await;
-        Ok(HookResponse { body: body.map_err(|_| Failure::Cut)?, trace })
+        let trace = response.headers().get(TRACEPARENT).and_then(|trace| trace.to_str().ok());
+        let trace = trace.and_then(TraceContext::parse).filter(|trace| trace.sampled);
+        let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
+        Ok(HookResponse { body: body.map_err(|_| HookError::Truncated)?, trace })
     }
 
-    fn request(&self, headers: &HeaderMap, body: &Bytes) -> Request<Body> {
+    fn build_request(&self, headers: &HeaderMap, body: &Bytes) -> Request<Body> {
         let mut request = Request::new(Body::from(body.clone()));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.url.clone();
-        let to = request.headers_mut();
-        to.clone_from(headers);
-        to.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let request_headers = request.headers_mut();
+        request_headers.clone_from(headers);
+        request_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if let Some(key) = &self.key {
-            to.insert(signature::HEADER, key.sign(time::wall().as_secs(), body));
+            request_headers.insert(signature::HEADER, key.sign(time::wall_time().as_secs(), body));
         }
         request
     }

@@ -1,18 +1,19 @@
 //! The key of the server API.
 use super::draft::Draft;
-use super::source::OldConfig;
-use super::values::is_off;
+use super::old_config::OldConfig;
+use super::values::is_disabled;
 
 pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
-    let closed = source.get("http_api.disabled").is_some_and(|given| !is_off(&given.value));
-    let given = source.get("http_api.key").filter(|it| !closed && !is_off(&it.value));
-    let Some(given) = given else { return };
-    let Some(key) = draft.text("api.keys", given) else { return };
+    let disabled =
+        source.get("http_api.disabled").is_some_and(|setting| !is_disabled(&setting.value));
+    let setting = source.get("http_api.key").filter(|it| !disabled && !is_disabled(&it.value));
+    let Some(setting) = setting else { return };
+    let Some(key) = draft.read_string("api.keys", setting) else { return };
     let key = toml::Value::from(key.trim());
-    match draft.schema.refusal("api.keys", &key) {
-        None => draft.set("api.keys", vec![key].into(), &given.name),
-        Some(allowed) => draft.lose(
-            &given.name,
+    match draft.schema.violated_rule("api.keys", &key) {
+        None => draft.set("api.keys", vec![key].into(), &setting.name),
+        Some(allowed) => draft.note_breaking(
+            &setting.name,
             &format!("set `api.keys`, and give your services the new key: it must be {allowed}"),
         ),
     }

@@ -1,13 +1,13 @@
 //! Reads the `.env` file of an application. Unlike the files of Docker, it may have comments behind values, values of
 //! several lines, and `${NAME}` for the value of an earlier variable.
-use super::variables::ProcessVariables;
+use super::env_vars::ProcessVariables;
 
 /// Longest value in bytes that is put together of others. A few lines could otherwise double it again and again.
 const VALUE_BYTES_MAX: usize = 4096;
 
 /// The variables of the file. Lines that set none are left out.
 pub(super) fn read(text: &str) -> ProcessVariables {
-    let mut all = ProcessVariables::new();
+    let mut variables = ProcessVariables::new();
     for line in text.lines().map(str::trim) {
         let line = line.strip_prefix("export ").unwrap_or(line);
         let Some((name, value)) = line.split_once('=') else { continue };
@@ -15,30 +15,31 @@ pub(super) fn read(text: &str) -> ProcessVariables {
         if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
             continue;
         }
-        let within = |quote: char| Some(value.strip_prefix(quote)?.split_once(quote)?.0);
+        let unquote = |quote: char| Some(value.strip_prefix(quote)?.split_once(quote)?.0);
         let bare = || value.split('#').next().unwrap_or_default().trim_end();
-        let value = match within('\'') {
+        let value = match unquote('\'') {
             Some(literal) => literal.to_owned(),
-            None => replaced(within('"').unwrap_or_else(bare), &all),
+            None => expand(unquote('"').unwrap_or_else(bare), &variables),
         };
-        all.insert(name.to_owned(), value);
+        variables.insert(name.to_owned(), value);
     }
-    all
+    variables
 }
 
 /// A value with those of the variables that it names. Other names stay as they are.
-fn replaced(mut value: &str, all: &ProcessVariables) -> String {
-    let mut whole = String::new();
-    while let Some((before, behind)) = value.split_once("${") {
-        let Some((name, rest)) = behind.split_once('}') else { break };
-        let Some(named) = all.get(name).filter(|it| whole.len() + it.len() <= VALUE_BYTES_MAX)
+fn expand(mut value: &str, variables: &ProcessVariables) -> String {
+    let mut expanded = String::new();
+    while let Some((before, after)) = value.split_once("${") {
+        let Some((name, rest)) = after.split_once('}') else { break };
+        let Some(replacement) =
+            variables.get(name).filter(|it| expanded.len() + it.len() <= VALUE_BYTES_MAX)
         else {
             break;
         };
-        whole.extend([before, named]);
+        expanded.extend([before, replacement]);
         value = rest;
     }
-    whole + value
+    expanded + value
 }
 
 #[cfg(test)]
@@ -46,11 +47,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_those_that_the_application_reads() {
+    fn values_match_what_the_application_reads() {
         let text =
             "# A=0\nA=1 # one\nB=\"${A} #${A}\" # two\nPEM=\"a\nb c\n\"\nexport C='${A}'\nD=${E}\n";
-        let all = read(text);
-        assert_eq!(["A", "B", "C", "D"].map(|name| &*all[name]), ["1", "1 #1", "${A}", "${E}"]);
+        let variables = read(text);
+        assert_eq!(
+            ["A", "B", "C", "D"].map(|name| &*variables[name]),
+            ["1", "1 #1", "${A}", "${E}"]
+        );
         let doubling = format!("A=a\n{}", "A=${A}${A}\n".repeat(64));
         assert!(read(&doubling)["A"].len() < 2 * VALUE_BYTES_MAX);
     }

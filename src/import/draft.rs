@@ -7,8 +7,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::Schema;
-use super::source::OldSetting;
-use super::values::{ValueKind, convert, is_off, placeholder, read_time, written};
+use super::old_config::OldSetting;
+use super::values::{
+    ValueKind, convert, duration_from_toml, duration_to_toml, find_placeholder, is_disabled,
+};
 
 /// Something that the new configuration doesn't have as it was.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,14 +18,14 @@ pub struct Difference {
     /// The keys as the file has them.
     pub names: Vec<String>,
     /// The difference, with what to do about it.
-    pub why: String,
+    pub reason: String,
     /// Whether clients or services notice if nobody does anything.
-    pub matters: bool,
+    pub breaking: bool,
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.names.join(", "), self.why)
+        write!(f, "{}: {}", self.names.join(", "), self.reason)
     }
 }
 
@@ -58,31 +60,31 @@ impl Draft {
     }
 
     /// Sets `key` to a value of the file, or notes that the value doesn't fit. An empty text sets nothing, as in Centrifugo.
-    pub(super) fn take(&mut self, key: &str, name: &str, value: &Value, kind: ValueKind) {
+    pub(super) fn import_value(&mut self, key: &str, name: &str, value: &Value, kind: ValueKind) {
         if value.as_str().is_some_and(|text| text.trim().is_empty()) {
             return;
         }
-        if let Some(value) = self.read(key, name, value, kind) {
+        if let Some(value) = self.convert_or_note(key, name, value, kind) {
             self.set(key, value, name);
         }
     }
 
     /// The text of a setting that will become `key`.
-    pub(super) fn text(&mut self, key: &str, given: &OldSetting) -> Option<String> {
-        let text = self.read(key, &given.name, &given.value, ValueKind::Text)?;
+    pub(super) fn read_string(&mut self, key: &str, setting: &OldSetting) -> Option<String> {
+        let text = self.convert_or_note(key, &setting.name, &setting.value, ValueKind::String)?;
         text.as_str().map(str::to_owned)
     }
 
     /// A value for `key`; `None` if it isn't one, which is noted.
-    fn read(
+    fn convert_or_note(
         &mut self,
         key: &str,
         name: &str,
         value: &Value,
         kind: ValueKind,
     ) -> Option<toml::Value> {
-        if let Some(placeholder) = placeholder(value) {
-            self.lose(
+        if let Some(placeholder) = find_placeholder(value) {
+            self.note_breaking(
                 name,
                 &format!(
                     "{placeholder} was never replaced by its value: set `{key}` in the new file"
@@ -91,12 +93,12 @@ impl Draft {
             return None;
         }
         let converted = convert(value, kind);
-        converted.map_err(|expected| self.lose(name, &format!("must be {expected}"))).ok()
+        converted.map_err(|expected| self.note_breaking(name, &format!("must be {expected}"))).ok()
     }
 
     /// Sets `key` to a value that came from `name`, which becomes a comment if it is another name.
     pub(super) fn set(&mut self, key: &str, value: toml::Value, name: &str) {
-        match self.schema.refusal(key, &value) {
+        match self.schema.violated_rule(key, &value) {
             None => {
                 let last = |name: &str| name.rsplit('.').next().map(str::to_owned);
                 let old_name = (last(name) != last(key)).then(|| name.to_owned());
@@ -105,58 +107,65 @@ impl Draft {
             // The default of either program is meant.
             Some(_) if value.as_integer() == Some(0) => {}
             Some(allowed) => {
-                let mut why = format!("here it is `{key}`, which must be {allowed}");
-                if let Some(nearest) = self.nearest(key, &value) {
-                    why = format!("{why}, so {nearest} was taken");
+                let mut reason = format!("here it is `{key}`, which must be {allowed}");
+                if let Some(nearest) = self.nearest_allowed(key, &value) {
+                    reason = format!("{reason}, so {nearest} was taken");
                     self.set(key, nearest, name);
                 }
-                self.lose(name, &why);
+                self.note_breaking(name, &reason);
             }
         }
     }
 
     /// The number or time nearest to one that `key` doesn't take. It loses less than the default, which lies within.
-    pub(super) fn nearest(&self, key: &str, value: &toml::Value) -> Option<toml::Value> {
-        self.schema.refusal(key, value)?;
+    pub(super) fn nearest_allowed(&self, key: &str, value: &toml::Value) -> Option<toml::Value> {
+        self.schema.violated_rule(key, value)?;
         let as_number = |value: i64| value.into();
         // Some times must be whole seconds.
-        let as_time = |seconds: i64| written(Duration::from_secs(seconds.unsigned_abs()));
-        let (mut refused, as_written): (_, fn(i64) -> toml::Value) = match value.as_integer() {
+        let as_duration =
+            |seconds: i64| duration_to_toml(Duration::from_secs(seconds.unsigned_abs()));
+        let (mut refused, to_toml): (_, fn(i64) -> toml::Value) = match value.as_integer() {
             Some(number) => (number, as_number),
-            None => (i64::try_from(read_time(value)?.as_secs()).ok()?, as_time),
+            None => (i64::try_from(duration_from_toml(value)?.as_secs()).ok()?, as_duration),
         };
-        let mut taken = self.schema.default_of(key)?;
-        while taken.abs_diff(refused) > 1 {
-            let between = i64::midpoint(taken, refused);
-            match self.schema.refusal(key, &as_written(between)) {
-                None => taken = between,
-                Some(_) => refused = between,
+        let mut accepted = self.schema.default_of(key)?;
+        while accepted.abs_diff(refused) > 1 {
+            let middle = i64::midpoint(accepted, refused);
+            match self.schema.violated_rule(key, &to_toml(middle)) {
+                None => accepted = middle,
+                Some(_) => refused = middle,
             }
         }
-        Some(as_written(taken))
+        Some(to_toml(accepted))
     }
 
     /// Notes that something is missing, which somebody will notice.
-    pub fn lose(&mut self, name: &str, why: &str) {
-        self.note(name, why, true);
+    pub fn note_breaking(&mut self, name: &str, reason: &str) {
+        self.note(name, reason, true);
     }
 
     /// Notes a difference. All keys with the same one are in one note.
-    pub(super) fn note(&mut self, name: &str, why: &str, matters: bool) {
-        let same = |note: &Difference| note.why == why && note.matters == matters;
-        let at = self.notes.iter().position(same).unwrap_or_else(|| {
-            self.notes.push(Difference { names: Vec::new(), why: why.to_owned(), matters });
+    pub(super) fn note(&mut self, name: &str, reason: &str, breaking: bool) {
+        let same = |note: &Difference| note.reason == reason && note.breaking == breaking;
+        let index = self.notes.iter().position(same).unwrap_or_else(|| {
+            self.notes.push(Difference { names: Vec::new(), reason: reason.to_owned(), breaking });
             self.notes.len() - 1
         });
-        if self.noted.insert((at, name.to_owned())) {
-            self.notes[at].names.push(name.to_owned());
+        if self.noted.insert((index, name.to_owned())) {
+            self.notes[index].names.push(name.to_owned());
         }
     }
 
     /// Notes what a setting can't be here, unless it switches nothing on.
-    pub(super) fn lacks(&mut self, name: &str, value: &Value, why: &str, matters: bool) {
-        if !is_off(value) {
-            self.note(name, why, matters);
+    pub(super) fn note_if_enabled(
+        &mut self,
+        name: &str,
+        value: &Value,
+        reason: &str,
+        breaking: bool,
+    ) {
+        if !is_disabled(value) {
+            self.note(name, reason, breaking);
         }
     }
 }

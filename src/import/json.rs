@@ -1,10 +1,10 @@
 //! Reads JSON, and says what people type in it that JSON doesn't have.
 use serde_json::Value;
 
-use orbweb_reading::text::place;
+use orbweb_reading::text::describe_position;
 
 /// The first letters of each mistake, and the advice on it.
-const CAUSES: [(&str, &str); 9] = [
+const COMMON_MISTAKES: [(&str, &str); 9] = [
     ("```", "remove the lines that begin with ```"),
     ("//", "JSON has no comments: remove it"),
     ("/*", "JSON has no comments: remove it"),
@@ -23,25 +23,29 @@ pub(super) fn parse(text: &str) -> Result<Value, String> {
     }
     serde_json::from_str(text).map_err(|error| {
         let before = text.split_inclusive('\n').take(error.line().saturating_sub(1));
-        let at = before.map(str::len).sum::<usize>() + error.column().saturating_sub(1);
-        format!("it isn't JSON: {}: {}", place(text, at), cause(text, at, &error.to_string()))
+        let offset = before.map(str::len).sum::<usize>() + error.column().saturating_sub(1);
+        format!(
+            "it isn't JSON: {}: {}",
+            describe_position(text, offset),
+            explain_error(text, offset, &error.to_string())
+        )
     })
 }
 
 /// The cause of a mistake at this place. `found` is what the parser says, with the place behind it.
-fn cause(text: &str, at: usize, found: &str) -> String {
-    let found = found.split(" at line ").next().unwrap_or_default();
-    if found == "trailing comma" {
+fn explain_error(text: &str, offset: usize, message: &str) -> String {
+    let message = message.split(" at line ").next().unwrap_or_default();
+    if message == "trailing comma" {
         return "a comma before the closing bracket is one too many".to_owned();
     }
     // The parser may have read the first letter of the cause already.
-    let begins = |begin: &str| {
-        [at, at.saturating_sub(1)]
+    let starts_with = |prefix: &str| {
+        [offset, offset.saturating_sub(1)]
             .iter()
-            .any(|at| text.get(*at..).is_some_and(|it| it.starts_with(begin)))
+            .any(|offset| text.get(*offset..).is_some_and(|it| it.starts_with(prefix)))
     };
-    let cause = CAUSES.iter().find(|(begin, _)| begins(begin));
-    cause.map_or(found, |(_, advice)| advice).to_owned()
+    let cause = COMMON_MISTAKES.iter().find(|(prefix, _)| starts_with(prefix));
+    cause.map_or(message, |(_, hint)| hint).to_owned()
 }
 
 #[cfg(test)]
@@ -49,8 +53,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_are_named_with_their_cause() {
-        for (text, said) in [
+    fn syntax_errors_are_reported_with_their_cause() {
+        for (text, expected) in [
             ("{\n  // keys\n  \"port\": 1}", "line 2, column 3: JSON has no comments"),
             ("{\"port\": 1 /* usual */}", "column 12: JSON has no comments"),
             ("{\"port\": 1, # usual\n}", "JSON has no comments"),
@@ -65,7 +69,10 @@ mod tests {
             ("{\"port\": 1", "EOF"),
         ] {
             let error = parse(text).expect_err(text);
-            assert!(error.starts_with("it isn't JSON: line") && error.contains(said), "{error}");
+            assert!(
+                error.starts_with("it isn't JSON: line") && error.contains(expected),
+                "{error}"
+            );
         }
         assert_eq!(parse(" \n"), Ok(Value::Null));
     }

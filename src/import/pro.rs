@@ -1,13 +1,13 @@
 //! The keys that only Centrifugo PRO has, by their names in version 6. Most of its features don't exist here.
 use super::draft::Draft;
-use super::source::{OldConfig, OldSetting};
-use super::values::is_off;
+use super::old_config::{OldConfig, OldSetting};
+use super::values::is_disabled;
 
 const FEATURE: &str = "a feature of Centrifugo PRO, which doesn't exist here";
 const TUNING: &str = "only serves Centrifugo PRO, so nothing is needed instead";
-const RATES: &str = "Centrifugo PRO limits each kind of command: here, `client.commands_per_second` and `per_user.commands_per_second` limit all together";
-const REVOKED: &str = "a feature of Centrifugo PRO: here, the methods `revoke_token` and `invalidate_user_tokens` of the server API need no setting";
-const STATUS: &str = "a feature of Centrifugo PRO: here, `client.allow_status` lets clients subscribe to `@USER`, which tells whether that user is connected";
+const RATE_LIMITS: &str = "Centrifugo PRO limits each kind of command: here, `client.commands_per_second` and `per_user.commands_per_second` limit all together";
+const TOKEN_REVOCATION: &str = "a feature of Centrifugo PRO: here, the methods `revoke_token` and `invalidate_user_tokens` of the server API need no setting";
+const USER_STATUS: &str = "a feature of Centrifugo PRO: here, `client.allow_status` lets clients subscribe to `@USER`, which tells whether that user is connected";
 
 /// Settings and sections, whether somebody notices that they are missing, and what to do about it.
 const SETTINGS: [(&str, bool, &str); 52] = [
@@ -24,11 +24,11 @@ const SETTINGS: [(&str, bool, &str); 52] = [
     ("channel.proxy.state", true, FEATURE),
     ("clickhouse_analytics", true, FEATURE),
     ("client.batch_periodic_events", false, TUNING),
-    ("client.command_rate_limit", true, RATES),
-    ("client.error_limits", true, RATES),
+    ("client.command_rate_limit", true, RATE_LIMITS),
+    ("client.error_limits", true, RATE_LIMITS),
     ("client.max_messages_in_frame", false, TUNING),
     ("client.queue_shrink_delay", false, TUNING),
-    ("client.rate_limit", true, RATES),
+    ("client.rate_limit", true, RATE_LIMITS),
     ("client.reply_without_queue", false, TUNING),
     ("client.token.jwks", true, FEATURE),
     ("client.token.labels_from_claim", true, FEATURE),
@@ -38,7 +38,7 @@ const SETTINGS: [(&str, bool, &str); 52] = [
     ("database", false, TUNING),
     ("distributed_rate_limit", true, FEATURE),
     ("engine.redis.channel_state", true, FEATURE),
-    ("engine.redis.user_command_rate_limit", true, RATES),
+    ("engine.redis.user_command_rate_limit", true, RATE_LIMITS),
     ("grpc_api.jwks", true, FEATURE),
     ("http_api.jwks", true, FEATURE),
     ("license", false, TUNING),
@@ -54,12 +54,12 @@ const SETTINGS: [(&str, bool, &str); 52] = [
     ("shared_poll_relay", true, FEATURE),
     ("singleflight", false, TUNING),
     ("tenant_channels", true, FEATURE),
-    ("token_revoke", false, REVOKED),
+    ("token_revoke", false, TOKEN_REVOCATION),
     ("use_singleflight", false, TUNING),
-    ("user_block", true, REVOKED),
-    ("user_command_rate_limit", true, RATES),
-    ("user_status", true, STATUS),
-    ("user_tokens_invalidate", false, REVOKED),
+    ("user_block", true, TOKEN_REVOCATION),
+    ("user_command_rate_limit", true, RATE_LIMITS),
+    ("user_status", true, USER_STATUS),
+    ("user_tokens_invalidate", false, TOKEN_REVOCATION),
     ("websocket.compression_prepared_message_cache_size", false, TUNING),
     ("websocket.compression_prepared_message_size", false, TUNING),
     ("websocket.process_commands_off_read_loop", false, TUNING),
@@ -92,30 +92,30 @@ const OPTIONS: [(&str, bool); 22] = [
 ];
 
 /// Whether a key outside all sections is one of these.
-pub(super) fn has(key: &str) -> bool {
+pub(super) fn has_top_level_key(key: &str) -> bool {
     !key.contains('.') && SETTINGS.iter().any(|(name, ..)| *name == key)
 }
 
 /// Takes a setting if it is one of these. A section is named once, unless it is switched off.
-pub(super) fn import(given: &OldSetting, source: &OldConfig, draft: &mut Draft) -> bool {
-    let below = |name: &str| {
-        let rest = given.key.strip_prefix(name)?;
+pub(super) fn import(setting: &OldSetting, source: &OldConfig, draft: &mut Draft) -> bool {
+    let depth_below = |name: &str| {
+        let rest = setting.key.strip_prefix(name)?;
         (rest.is_empty() || rest.starts_with('.')).then(|| rest.matches('.').count())
     };
-    let found = SETTINGS
-        .iter()
-        .find_map(|(name, matters, why)| below(name).map(|levels| (*name, levels, *matters, *why)));
-    let Some((section, levels, matters, why)) = found else { return false };
-    let switch = source.get(&format!("{section}.enabled"));
-    if switch.is_none_or(|switch| !is_off(&switch.value)) {
-        let name = given.name.rsplitn(levels + 1, '.').last().unwrap_or(&given.name);
-        draft.lacks(name, &given.value, why, matters);
+    let found = SETTINGS.iter().find_map(|(name, breaking, reason)| {
+        depth_below(name).map(|levels| (*name, levels, *breaking, *reason))
+    });
+    let Some((section, levels, breaking, reason)) = found else { return false };
+    let enabled = source.get(&format!("{section}.enabled"));
+    if enabled.is_none_or(|enabled| !is_disabled(&enabled.value)) {
+        let name = setting.name.rsplitn(levels + 1, '.').last().unwrap_or(&setting.name);
+        draft.note_if_enabled(name, &setting.value, reason, breaking);
     }
     true
 }
 
 /// The note on an option of channels that is one of these, and whether somebody notices.
-pub(super) fn option(option: &str) -> Option<(&'static str, bool)> {
-    let (_, matters) = OPTIONS.iter().find(|(name, _)| *name == option)?;
-    Some((if *matters { FEATURE } else { TUNING }, *matters))
+pub(super) fn option_note(option: &str) -> Option<(&'static str, bool)> {
+    let (_, breaking) = OPTIONS.iter().find(|(name, _)| *name == option)?;
+    Some((if *breaking { FEATURE } else { TUNING }, *breaking))
 }

@@ -5,29 +5,29 @@ use base64::engine::general_purpose::STANDARD;
 use toml::{Table, Value};
 
 use super::draft::Draft;
-use super::source::{OldConfig, OldSetting};
-use super::values::{ValueKind, is_off, number, placeholder};
+use super::old_config::{OldConfig, OldSetting};
+use super::values::{ValueKind, find_placeholder, is_disabled, parse_integer};
 
 const SECRET: &str = "token.hmac_secret";
 const KEYS: &str = "token.keys";
 const PREFIX: &str = "token.private_prefix";
 
 /// The algorithms beside HS256 that share a secret, with the bytes that it must have.
-const LONGER: [(&str, usize); 2] = [("HS384", 48), ("HS512", 64)];
-const SHORT: &str = "tokens signed with HS384 need a secret of 48 bytes here, and those with HS512 one of 64: if yours are signed so, sign them with HS256";
-const UNUSED: &str = "Centrifugo doesn't use it beside `jwks_public_endpoint`, and here it would open the door again: left out";
+const LONGER_HMAC_ALGORITHMS: [(&str, usize); 2] = [("HS384", 48), ("HS512", 64)];
+const SECRET_TOO_SHORT_FOR_HASH: &str = "tokens signed with HS384 need a secret of 48 bytes here, and those with HS512 one of 64: if yours are signed so, sign them with HS256";
+const UNUSED_WITH_JWKS: &str = "Centrifugo doesn't use it beside `jwks_public_endpoint`, and here it would open the door again: left out";
 const ONE_ISSUER: &str =
     "the address can't have parts of the issuer in it: set `token.jwks_url` to that of one issuer";
-const BOTH: &str = "`token.jwks_url`, `token.audience` and `token.issuer` hold for connect tokens and subscription tokens: let your services sign both so that one value fits";
-const STRONGER: &str = "the keys for connect tokens are accepted for subscription tokens, too; those for subscription tokens alone are in `token.keys`, with a `purpose`";
+const SHARED_BY_BOTH_KINDS: &str = "`token.jwks_url`, `token.audience` and `token.issuer` hold for connect tokens and subscription tokens: let your services sign both so that one value fits";
+const CONNECT_KEYS_ALSO_ACCEPTED: &str = "the keys for connect tokens are accepted for subscription tokens, too; those for subscription tokens alone are in `token.keys`, with a `purpose`";
 /// Settings that have an equal.
-const SAME: [(&str, &str); 3] = [
+const EQUIVALENTS: [(&str, &str); 3] = [
     ("jwks_public_endpoint", "token.jwks_url"),
     ("audience", "token.audience"),
     ("issuer", "token.issuer"),
 ];
 /// Settings without an equal.
-const OTHERS: [(&str, &str); 4] = [
+const UNSUPPORTED: [(&str, &str); 4] = [
     ("audience_regex", "audiences aren't compared with patterns: set `token.audience`"),
     ("issuer_regex", "issuers aren't compared with patterns: set `token.issuer`"),
     ("user_id_claim", "the user id is always the claim `sub`: sign tokens that have it"),
@@ -41,15 +41,17 @@ const OTHERS: [(&str, &str); 4] = [
 pub(super) fn import(source: &OldConfig, now: i64, draft: &mut Draft) {
     let mut keys = VerificationKeys::default();
     keys.import("client.token.", false, (source, now), draft);
-    let own = source.get("client.subscription_token.enabled");
-    if let Some(own) = own.filter(|own| !is_off(&own.value)) {
+    let subscription_only = source.get("client.subscription_token.enabled");
+    if let Some(subscription_only) =
+        subscription_only.filter(|subscription_only| !is_disabled(&subscription_only.value))
+    {
         keys.import("client.subscription_token.", true, (source, now), draft);
-        draft.note(&own.name, STRONGER, false);
+        draft.note(&subscription_only.name, CONNECT_KEYS_ALSO_ACCEPTED, false);
     }
     if !keys.keys.is_empty() {
-        draft.set(KEYS, Value::Array(keys.keys), &keys.names.join(", "));
+        draft.set(KEYS, Value::Array(keys.keys), &keys.origins.join(", "));
     }
-    private_prefix(source, draft);
+    import_private_prefix(source, draft);
 }
 
 /// The keys beside the first secret.
@@ -58,7 +60,7 @@ struct VerificationKeys {
     /// As `token.keys` has them, each with its algorithm.
     keys: Vec<Value>,
     /// The settings that they come from.
-    names: Vec<String>,
+    origins: Vec<String>,
 }
 
 impl VerificationKeys {
@@ -66,56 +68,60 @@ impl VerificationKeys {
     fn import(
         &mut self,
         section: &str,
-        own: bool,
+        subscription_only: bool,
         (source, now): (&OldConfig, i64),
         draft: &mut Draft,
     ) {
-        let end = source.get(&format!("{section}hmac_previous_secret_key_valid_until"));
-        let end = end.and_then(|end| number(&end.value));
-        let is_over = end.is_some_and(|end| 0 < end && end <= now);
-        let fetched = source.get(&format!("{section}jwks_public_endpoint"));
-        let fetches = fetched.is_some_and(|given| !is_off(&given.value));
-        for given in source.settings.iter().filter(|given| !is_off(&given.value)) {
-            let Some(part) = given.key.strip_prefix(section) else { continue };
+        let expires_at = source.get(&format!("{section}hmac_previous_secret_key_valid_until"));
+        let expires_at = expires_at.and_then(|expires_at| parse_integer(&expires_at.value));
+        let is_expired = expires_at.is_some_and(|expires_at| 0 < expires_at && expires_at <= now);
+        let jwks = source.get(&format!("{section}jwks_public_endpoint"));
+        let uses_jwks = jwks.is_some_and(|setting| !is_disabled(&setting.value));
+        for setting in source.settings.iter().filter(|setting| !is_disabled(&setting.value)) {
+            let Some(part) = setting.key.strip_prefix(section) else { continue };
             let mut found = Vec::new();
             match part {
-                _ if fetches && part.ends_with("_key") => draft.note(&given.name, UNUSED, false),
-                "hmac_previous_secret_key" if is_over => {}
-                "hmac_previous_secret_key_valid_until" if is_over => {}
+                _ if uses_jwks && part.ends_with("_key") => {
+                    draft.note(&setting.name, UNUSED_WITH_JWKS, false)
+                }
+                "hmac_previous_secret_key" if is_expired => {}
+                "hmac_previous_secret_key_valid_until" if is_expired => {}
                 "hmac_secret_key" | "hmac_previous_secret_key" => {
-                    let Some(secret) = secret(given, draft) else { continue };
-                    found.extend(longer(&secret, given, draft));
-                    if part == "hmac_secret_key" && !own {
-                        draft.set(SECRET, secret.into(), &given.name);
+                    let Some(secret) = read_secret(setting, draft) else { continue };
+                    found.extend(longer_hmac_keys(&secret, setting, draft));
+                    if part == "hmac_secret_key" && !subscription_only {
+                        draft.set(SECRET, secret.into(), &setting.name);
                     } else {
                         found.push(("HS256", secret));
                     }
                 }
                 "rsa_public_key" | "ecdsa_public_key" => {
-                    if let Some(pem) = draft.text(KEYS, given) {
+                    if let Some(pem) = draft.read_string(KEYS, setting) {
                         found.extend(algorithms(part, &pem).iter().map(|it| (*it, pem.clone())));
                     }
                 }
-                _ if own && SAME.iter().any(|(name, _)| *name == part) => {
-                    draft.lose(&given.name, BOTH);
+                _ if subscription_only && EQUIVALENTS.iter().any(|(name, _)| *name == part) => {
+                    draft.note_breaking(&setting.name, SHARED_BY_BOTH_KINDS);
                 }
-                _ => claim(part, given, draft),
+                _ => import_verification_setting(part, setting, draft),
             }
             if !found.is_empty() {
-                self.names.push(given.name.clone());
-                self.keys.extend(found.into_iter().map(|(name, key)| entry(name, key, own)));
+                self.origins.push(setting.name.clone());
+                self.keys.extend(
+                    found.into_iter().map(|(name, key)| key_entry(name, key, subscription_only)),
+                );
             }
         }
     }
 }
 
 /// A secret that is long enough; a shorter one is noted.
-fn secret(given: &OldSetting, draft: &mut Draft) -> Option<String> {
-    let secret = draft.text(SECRET, given)?;
-    let Some(allowed) = draft.schema.refusal(SECRET, &secret.as_str().into()) else {
+fn read_secret(setting: &OldSetting, draft: &mut Draft) -> Option<String> {
+    let secret = draft.read_string(SECRET, setting)?;
+    let Some(allowed) = draft.schema.violated_rule(SECRET, &secret.as_str().into()) else {
         return Some(secret);
     };
-    draft.lose(&given.name, &format!(
+    draft.note_breaking(&setting.name, &format!(
         "the secret is too short, so it could be guessed: give this program and the service that signs tokens a new one, {allowed}"
     ));
     None
@@ -123,23 +129,28 @@ fn secret(given: &OldSetting, draft: &mut Draft) -> Option<String> {
 
 /// The same secret for the algorithms with longer hashes, which Centrifugo accepts, too. A node takes no secret that
 /// is shorter than the hash.
-fn longer(secret: &str, given: &OldSetting, draft: &mut Draft) -> Vec<(&'static str, String)> {
-    let fitting = LONGER.into_iter().filter(|(_, bytes)| secret.trim().len() >= *bytes);
-    let keys: Vec<_> = fitting.map(|(algorithm, _)| (algorithm, secret.to_owned())).collect();
-    if keys.len() < LONGER.len() {
-        draft.note(&given.name, SHORT, false);
+fn longer_hmac_keys(
+    secret: &str,
+    setting: &OldSetting,
+    draft: &mut Draft,
+) -> Vec<(&'static str, String)> {
+    let matching =
+        LONGER_HMAC_ALGORITHMS.into_iter().filter(|(_, bytes)| secret.trim().len() >= *bytes);
+    let keys: Vec<_> = matching.map(|(algorithm, _)| (algorithm, secret.to_owned())).collect();
+    if keys.len() < LONGER_HMAC_ALGORITHMS.len() {
+        draft.note(&setting.name, SECRET_TOO_SHORT_FOR_HASH, false);
     }
     keys
 }
 
 /// A setting about where keys come from and what tokens must claim.
-fn claim(part: &str, given: &OldSetting, draft: &mut Draft) {
-    if part == "jwks_public_endpoint" && placeholder(&given.value).is_some() {
-        draft.lose(&given.name, ONE_ISSUER);
-    } else if let Some((_, key)) = SAME.iter().find(|(name, _)| *name == part) {
-        draft.take(key, &given.name, &given.value, ValueKind::Text);
-    } else if let Some((_, why)) = OTHERS.iter().find(|(name, _)| *name == part) {
-        draft.lose(&given.name, why);
+fn import_verification_setting(part: &str, setting: &OldSetting, draft: &mut Draft) {
+    if part == "jwks_public_endpoint" && find_placeholder(&setting.value).is_some() {
+        draft.note_breaking(&setting.name, ONE_ISSUER);
+    } else if let Some((_, key)) = EQUIVALENTS.iter().find(|(name, _)| *name == part) {
+        draft.import_value(key, &setting.name, &setting.value, ValueKind::String);
+    } else if let Some((_, reason)) = UNSUPPORTED.iter().find(|(name, _)| *name == part) {
+        draft.note_breaking(&setting.name, reason);
     }
 }
 
@@ -157,18 +168,20 @@ fn algorithms(part: &str, pem: &str) -> &'static [&'static str] {
 }
 
 /// A key as `token.keys` has it. `own`: it is for subscription tokens alone.
-fn entry(algorithm: &str, key: String, own: bool) -> Value {
-    let purpose = own.then(|| ("purpose", "subscribe".to_owned()));
+fn key_entry(algorithm: &str, key: String, subscription_only: bool) -> Value {
+    let purpose = subscription_only.then(|| ("purpose", "subscribe".to_owned()));
     let fields = [("algorithm", algorithm.to_owned()), ("key", key)].into_iter().chain(purpose);
     let fields = fields.map(|(name, value)| (name.to_owned(), Value::String(value)));
     Value::Table(Table::from_iter(fields))
 }
 
 /// Channels whose names begin so need a token, whatever their options say.
-fn private_prefix(source: &OldConfig, draft: &mut Draft) {
+fn import_private_prefix(source: &OldConfig, draft: &mut Draft) {
     match source.get("channel.private_prefix") {
-        Some(given) if is_off(&given.value) => draft.set(PREFIX, "".into(), &given.name),
-        Some(given) => draft.take(PREFIX, &given.name, &given.value, ValueKind::Text),
+        Some(setting) if is_disabled(&setting.value) => draft.set(PREFIX, "".into(), &setting.name),
+        Some(setting) => {
+            draft.import_value(PREFIX, &setting.name, &setting.value, ValueKind::String)
+        }
         None => draft.set(PREFIX, "$".into(), "as Centrifugo has it unless told otherwise"),
     }
 }
@@ -178,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_of_a_key_tells_its_curve() {
+    fn the_key_length_determines_the_curve() {
         let pem = |bytes: usize| {
             let text = STANDARD.encode(vec![0; bytes]);
             format!(

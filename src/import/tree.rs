@@ -3,8 +3,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use super::{json, variables, yaml};
-use orbweb_reading::text::{place, read_text};
+use super::{env_vars, json, yaml};
+use orbweb_reading::text::{describe_position, read_text};
 
 /// Tables by key; keys in small letters, because Centrifugo reads them in any case.
 pub(super) type Tree = Map<String, Value>;
@@ -15,9 +15,9 @@ const DOCUMENTS: &str = "---";
 /// The text of a file, and the end of its name, which tells the format.
 pub(super) struct OldFile {
     text: String,
-    ending: String,
+    extension: String,
     /// Where it is.
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 impl OldFile {
@@ -28,15 +28,15 @@ impl OldFile {
 
     /// A file that was read already, or that stands in another one.
     pub(super) fn new(name: &Path, text: String) -> Self {
-        let ending = name.extension().and_then(|it| it.to_str()).unwrap_or_default();
-        let folder = name.parent().unwrap_or(name).to_owned();
-        Self { text, ending: ending.to_ascii_lowercase(), folder }
+        let extension = name.extension().and_then(|it| it.to_str()).unwrap_or_default();
+        let dir = name.parent().unwrap_or(name).to_owned();
+        Self { text, extension: extension.to_ascii_lowercase(), dir }
     }
 
     /// The tree that this version of Centrifugo gets; an error says why there is none.
     pub(super) fn tree(&self, version: u8) -> Result<Tree, String> {
         match self.parse(version)? {
-            Value::Object(tree) => Ok(in_small_letters(tree)),
+            Value::Object(tree) => Ok(lowercase_keys(tree)),
             Value::Null => Err("it is empty".to_owned()),
             _ => Err("it has no keys with values".to_owned()),
         }
@@ -44,15 +44,15 @@ impl OldFile {
 
     fn parse(&self, version: u8) -> Result<Value, String> {
         let text = &*self.text;
-        match &*self.ending {
+        match &*self.extension {
             "json" => json::parse(text),
-            "yaml" | "yml" => yaml(text, version)
-                .map_err(|error| format!("it isn't YAML: {error}{}", template(text))),
-            "toml" => toml(text),
+            "yaml" | "yml" => parse_yaml(text, version)
+                .map_err(|error| format!("it isn't YAML: {error}{}", placeholder_hint(text))),
+            "toml" => parse_toml(text),
             _ if text.trim_start().starts_with('{') => json::parse(text),
-            _ => variables::of_lines(text)
-                .or_else(|| toml(text).ok())
-                .or_else(|| yaml(text, version).ok())
+            _ => env_vars::env_file_to_tree(text)
+                .or_else(|| parse_toml(text).ok())
+                .or_else(|| parse_yaml(text, version).ok())
                 .ok_or_else(|| {
                     "it is neither JSON nor YAML nor TOML: name it so that its end says which"
                         .to_owned()
@@ -62,7 +62,7 @@ impl OldFile {
 }
 
 /// The advice on a file in which a tool should have put values.
-fn template(text: &str) -> &'static str {
+fn placeholder_hint(text: &str) -> &'static str {
     let is_template = text.contains("{{") || text.contains("${");
     if is_template {
         "; it has placeholders: put the values in their place first, in quotes"
@@ -72,7 +72,7 @@ fn template(text: &str) -> &'static str {
 }
 
 /// One document, or a table with all of them.
-fn yaml(text: &str, version: u8) -> Result<Value, String> {
+fn parse_yaml(text: &str, version: u8) -> Result<Value, String> {
     let mut documents = yaml::parse(text, version)?;
     Ok(match documents.len() {
         0 | 1 => documents.pop().unwrap_or_default(),
@@ -80,10 +80,11 @@ fn yaml(text: &str, version: u8) -> Result<Value, String> {
     })
 }
 
-fn toml(text: &str) -> Result<Value, String> {
+fn parse_toml(text: &str) -> Result<Value, String> {
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-        let place = error.span().map(|span| place(text, span.start)).unwrap_or_default();
-        format!("it isn't TOML: {place}: {}", error.message())
+        let location =
+            error.span().map(|span| describe_position(text, span.start)).unwrap_or_default();
+        format!("it isn't TOML: {location}: {}", error.message())
     })?;
     serde_json::to_value(table)
         .map_err(|error| format!("it has a value of an unknown kind: {error}"))
@@ -102,14 +103,16 @@ pub(super) fn insert(tree: &mut Tree, path: &str, value: &Value) {
     }
 }
 
-fn in_small_letters(tree: Tree) -> Tree {
-    tree.into_iter().map(|(key, value)| (key.to_lowercase(), small_inside(value))).collect()
+fn lowercase_keys(tree: Tree) -> Tree {
+    tree.into_iter()
+        .map(|(key, value)| (key.to_lowercase(), lowercase_nested_keys(value)))
+        .collect()
 }
 
-fn small_inside(value: Value) -> Value {
+fn lowercase_nested_keys(value: Value) -> Value {
     match value {
-        Value::Object(tree) => Value::Object(in_small_letters(tree)),
-        Value::Array(list) => list.into_iter().map(small_inside).collect(),
+        Value::Object(tree) => Value::Object(lowercase_keys(tree)),
+        Value::Array(list) => list.into_iter().map(lowercase_nested_keys).collect(),
         other => other,
     }
 }

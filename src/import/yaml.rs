@@ -77,11 +77,11 @@ impl Size {
 impl<'a> YamlReader<'a> {
     fn next(&mut self) -> Result<Event<'a>, String> {
         match self.parser.next_event() {
-            Some(Ok((event, place))) => {
-                self.line = place.start.line();
+            Some(Ok((event, span))) => {
+                self.line = span.start.line();
                 Ok(event)
             }
-            Some(Err(error)) => Err(place(&error)),
+            Some(Err(error)) => Err(describe_error(&error)),
             None => Ok(Event::StreamEnd),
         }
     }
@@ -165,7 +165,7 @@ impl<'a> YamlReader<'a> {
                 false => drop(table.insert(key, value)),
             }
         }
-        for (key, value) in merged.into_iter().flat_map(tables).flatten() {
+        for (key, value) in merged.into_iter().flat_map(merged_tables).flatten() {
             table.entry(key).or_insert(value);
         }
         Ok(Value::Object(table))
@@ -173,10 +173,10 @@ impl<'a> YamlReader<'a> {
 }
 
 /// The tables behind a merge key: one, or a list of them.
-fn tables(merged: Value) -> Vec<Map<String, Value>> {
+fn merged_tables(merged: Value) -> Vec<Map<String, Value>> {
     match merged {
         Value::Object(table) => vec![table],
-        Value::Array(list) => list.into_iter().flat_map(tables).collect(),
+        Value::Array(list) => list.into_iter().flat_map(merged_tables).collect(),
         _ => Vec::new(),
     }
 }
@@ -186,7 +186,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, version: u8) -> Val
     if style != ScalarStyle::Plain || tag.is_some_and(|tag| tag.suffix == "str") {
         return text.into();
     }
-    let whole = || {
+    let integer = || {
         // Digits may be in groups: 1_000_000.
         let is_grouped =
             text.contains('_') && text.bytes().all(|b| b.is_ascii_digit() || b == b'_');
@@ -203,11 +203,11 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, version: u8) -> Val
         "false" | "False" | "FALSE" => Value::Bool(false),
         _ if version == 5 && YES.contains(&text) => Value::Bool(true),
         _ if version == 5 && NO.contains(&text) => Value::Bool(false),
-        _ => whole().or_else(|| number().map(Value::from)).unwrap_or_else(|| text.into()),
+        _ => integer().or_else(|| number().map(Value::from)).unwrap_or_else(|| text.into()),
     }
 }
 
-fn place(error: &ScanError) -> String {
+fn describe_error(error: &ScanError) -> String {
     let at = error.marker();
     format!("line {}, column {}: {}", at.line(), at.col() + 1, error.info())
 }
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn yaml_becomes_the_tree_that_json_would_be() {
+    fn yaml_parses_to_the_equivalent_json_tree() {
         let text = "a: 1\nb: '1'\nc: [yes, true, ~, 1.5, 1.2.3, .nan]\nd:\n  - e: |\n      two\n      lines\n  - {}\nf: !!str 7\n";
         let expected = json!({
             "a": 1,
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn yes_is_true_for_version_5_and_a_text_for_version_6() {
+    fn yes_is_true_for_version_5_and_a_string_for_version_6() {
         let read = |version| parse("[yes, No, 'on', off]", version);
         assert_eq!(read(5), Ok(vec![json!([true, false, "on", false])]));
         assert_eq!(read(6), Ok(vec![json!(["yes", "No", "on", "off"])]));
@@ -254,15 +254,15 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named_with_their_place() {
-        for (text, said) in [
+    fn errors_are_reported_with_their_location() {
+        for (text, expected) in [
             ("a: 1\nb: [1\nc: 2", "line 3"),
             ("? [a]\n: 1", "a key isn't a text"),
             ("a: 1\nb: “secret”", "line 2: typographic quotes"),
             ("a:\n  b:\u{a0}secret", "line 2: a no-break space"),
         ] {
             let error = parse(text, 6).expect_err(text);
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 

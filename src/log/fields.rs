@@ -7,7 +7,7 @@ use tracing_subscriber::field::{RecordFields, VisitOutput as _};
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
 
-use crate::plain::in_line;
+use crate::sanitize::single_line;
 
 /// See the module.
 #[derive(Debug)]
@@ -15,15 +15,15 @@ pub(super) struct LogFields;
 
 impl<'a> FormatFields<'a> for LogFields {
     fn format_fields<R: RecordFields>(&self, writer: Writer<'a>, fields: R) -> fmt::Result {
-        let mut visitor = Escaping(DefaultVisitor::new(writer, true));
+        let mut visitor = EscapingVisitor(DefaultVisitor::new(writer, true));
         fields.record(&mut visitor);
         visitor.0.finish()
     }
 }
 
-struct Escaping<'a>(DefaultVisitor<'a>);
+struct EscapingVisitor<'a>(DefaultVisitor<'a>);
 
-impl Visit for Escaping<'_> {
+impl Visit for EscapingVisitor<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.0.record_debug(field, &Escaped(value));
     }
@@ -33,7 +33,7 @@ struct Escaped<'a>(&'a dyn Debug);
 
 impl Debug for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&in_line(&format!("{:?}", self.0)))
+        f.write_str(&single_line(&format!("{:?}", self.0)))
     }
 }
 

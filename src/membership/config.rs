@@ -5,13 +5,13 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::facts::{URL_BYTES_MAX, WEIGHT_MAX};
-use super::seeds::{AnsweredAt, Resolver, SEEDS_MAX, Seed, system_resolver};
-use super::{MembershipError, facts};
+use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
+use super::seeds::{AddressLookup, Resolver, SEEDS_MAX, Seed, system_resolver};
+use super::{MembershipError, metadata};
 use crate::config::Partition;
 use crate::memory::Headroom;
 use crate::protocol::ids::NodeId;
-use crate::tasks::Tasks;
+use crate::tasks::Spawner;
 
 /// This node's identity, and how it finds the others.
 #[derive(Clone)]
@@ -47,41 +47,41 @@ pub struct MembershipConfig {
     /// `HOST:PORT` at which clients of Redis reach this node, if it serves them.
     pub redis: Option<String>,
     /// Whether this node begins by looking for newer data than its own: as [`facts::MemberState::Recovering`].
-    pub recovers: bool,
+    pub starts_recovering: bool,
     /// How soon a silent node is taken as dead.
-    pub detector: Detector,
+    pub detector: FailureDetector,
     /// Looks up the names of seeds.
     pub resolver: Resolver,
     /// Finds the nodes behind the addresses of seeds.
-    pub answered_at: AnsweredAt,
+    pub address_lookup: AddressLookup,
     /// Starts the task of membership.
-    pub tasks: Tasks,
+    pub spawner: Spawner,
 }
 
 /// How soon a silent node is taken as dead. With the defaults this takes 0.5 to 0.8 s, and no
 /// living node was taken as dead under CPU load.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Detector {
+pub struct FailureDetector {
     /// Time between gossip rounds, default 100 ms. Use 200 to 250 ms with 100 nodes or more: the
     /// traffic of each node grows with the number of nodes.
     pub gossip_interval: Duration,
     /// A node is suspect when it is silent for this many times the mean interval of its
     /// heartbeats, default 8; 12 suits networks with pauses.
-    pub phi: f64,
+    pub phi_threshold: f64,
     /// How much longer a suspect counts as live, default 200 ms.
-    pub hold: Duration,
+    pub suspicion_timeout: Duration,
     /// How long gossip remembers dead nodes, default 5 min. After a longer partition, seeds and the
     /// addresses of lost members bring the parts together.
-    pub dead_grace: Duration,
+    pub dead_node_grace_period: Duration,
 }
 
-impl Default for Detector {
+impl Default for FailureDetector {
     fn default() -> Self {
         Self {
             gossip_interval: Duration::from_millis(100),
-            phi: 8.0,
-            hold: Duration::from_millis(200),
-            dead_grace: Duration::from_secs(300),
+            phi_threshold: 8.0,
+            suspicion_timeout: Duration::from_millis(200),
+            dead_node_grace_period: Duration::from_secs(300),
         }
     }
 }
@@ -104,47 +104,50 @@ impl MembershipConfig {
             partition: Partition::default(),
             gatewayworker: None,
             redis: None,
-            recovers: false,
-            detector: Detector::default(),
+            starts_recovering: false,
+            detector: FailureDetector::default(),
             resolver: system_resolver(),
-            answered_at: AnsweredAt(Arc::new(|_| None)),
-            tasks: Tasks::default(),
+            address_lookup: AddressLookup(Arc::new(|_| None)),
+            spawner: Spawner::default(),
         }
     }
 
     /// Whether this address is this node itself. A socket on 0.0.0.0 is also on every address of loopback, such
     /// as 127.0.1.1, which Debian gives to a machine's own name.
-    pub fn is_me(&self, address: SocketAddr) -> bool {
+    pub fn is_own_address(&self, address: SocketAddr) -> bool {
         let is_own = |own: &SocketAddr| {
-            let on_all = own.ip().is_unspecified() && own.port() == address.port();
-            *own == address || (on_all && address.ip().is_loopback())
+            let is_wildcard = own.ip().is_unspecified() && own.port() == address.port();
+            *own == address || (is_wildcard && address.ip().is_loopback())
         };
         address == self.link_address || self.own_addresses.iter().any(is_own)
     }
 
     /// The facts that this node gossips first.
-    pub(super) fn facts(&self, state: facts::MemberState) -> facts::MemberFacts {
-        facts::MemberFacts {
+    pub(super) fn initial_metadata(
+        &self,
+        state: metadata::MemberState,
+    ) -> metadata::MemberMetadata {
+        metadata::MemberMetadata {
             incarnation: self.id.incarnation,
             client_url: self.client_url.clone(),
             state,
             links: Vec::new(),
             unlinked: Some(Vec::new()),
-            census: None,
-            awaits: Vec::new(),
-            stable: BTreeSet::new(),
+            member_digest: None,
+            distrusted: Vec::new(),
+            stable_memberships: BTreeSet::new(),
             protocol: self.protocol,
             copies: self.copies,
             slots: self.slots,
             weight: self.weight,
-            room: Headroom::Enough,
+            headroom: Headroom::Enough,
             gatewayworker: self.gatewayworker,
             redis: self.redis.clone(),
             gateways: Vec::new(),
         }
     }
 
-    pub(super) fn check(&self) -> Result<Vec<Seed>, MembershipError> {
+    pub(super) fn validate(&self) -> Result<Vec<Seed>, MembershipError> {
         if self.client_url.len() > URL_BYTES_MAX {
             return Err(MembershipError::ClientUrl(self.client_url.len()));
         }

@@ -14,90 +14,90 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::config::MembershipConfig;
-use super::facts::{self, MemberFacts, MemberState};
-use super::live::Live;
-use super::probe::Probe;
-use super::roster::{Inputs, Roster};
+use super::discovery::Discovery;
+use super::live_nodes::LiveNodes;
+use super::member_tracker::{Inputs, MemberTracker};
+use super::metadata::{self, MemberMetadata, MemberState};
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot};
 use super::stall::TICK_MS;
 use super::transport::ChannelTransport;
 use crate::memory::Headroom;
-use crate::protocol::contact::Finding;
 use crate::protocol::ids::NodeId;
+use crate::protocol::reachability::ProbeResult;
 use crate::protocol::time::Millis;
 
 /// Number of heartbeat intervals from which the detector takes the mean.
-const SAMPLES: usize = 100;
+const SAMPLING_WINDOW_SIZE: usize = 100;
 /// The detector leaves longer intervals out: they say nothing about how often a node is heard from. It would
 /// call living nodes dead if it left out those of usual length, so the bound is at least as many rounds as
-/// [`SAMPLE_ROUNDS`].
-const SAMPLE_MAX: Duration = Duration::from_secs(2);
+/// [`SAMPLE_ROUNDS_MIN`].
+const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// A node may be heard from only every few rounds, because each node speaks to few others in a round.
-const SAMPLE_ROUNDS: u32 = 5;
+const SAMPLE_ROUNDS_MIN: u32 = 5;
 /// Pause before gossip that ended is started again: short enough that peers don't take this node as
 /// dead, long enough to log the failure and not to spin.
-const RESTART_AFTER: Duration = Duration::from_millis(150);
+const RESTART_DELAY: Duration = Duration::from_millis(150);
 /// How many peers this node tells at once that it leaves; they tell the others.
-const FAREWELLS_MAX: usize = 32;
+const LEAVE_FANOUT_MAX: usize = 32;
 
 /// Everything that the gossip task works with.
-pub(super) struct Wiring {
+pub(super) struct GossipContext {
     pub(super) config: MembershipConfig,
     pub(super) transport: ChannelTransport,
     pub(super) linked: watch::Receiver<Vec<NodeId>>,
-    pub(super) findings: mpsc::Receiver<Finding>,
+    pub(super) probe_results: mpsc::Receiver<ProbeResult>,
     pub(super) seeds: watch::Receiver<Seeds>,
     pub(super) state: Arc<watch::Sender<MemberState>>,
-    pub(super) room: watch::Receiver<Headroom>,
+    pub(super) headroom: watch::Receiver<Headroom>,
     pub(super) gateways: watch::Receiver<Vec<SocketAddrV4>>,
     pub(super) stop: CancellationToken,
 }
 
 /// The gossip task.
 pub(super) struct GossipTask {
-    wiring: Wiring,
+    context: GossipContext,
     state: watch::Receiver<MemberState>,
-    roster: Roster,
+    member_tracker: MemberTracker,
     snapshots: watch::Sender<Arc<Snapshot>>,
-    started: Instant,
+    started_at: Instant,
     generation: u64,
-    live: Live,
+    live_nodes: LiveNodes,
     /// Findings that the roster hasn't got yet.
-    findings: Vec<Finding>,
-    probe: Probe,
+    probe_results: Vec<ProbeResult>,
+    discovery: Discovery,
 }
 
 /// Why a run of chitchat ended.
-enum GossipEnd {
+enum GossipExit {
     Stopped,
     Failed,
 }
 
 impl GossipTask {
-    pub(super) fn new(wiring: Wiring) -> Self {
-        let mut roster = Roster::new(&wiring.config);
-        let first = roster.observe(
+    pub(super) fn new(context: GossipContext) -> Self {
+        let mut tracker = MemberTracker::new(&context.config);
+        let first = tracker.observe(
             Millis(0),
             Inputs {
-                sightings: &[],
-                linked: &wiring.linked.borrow(),
-                findings: &[],
-                seeds: &wiring.seeds.borrow(),
-                state: *wiring.state.borrow(),
+                observations: &[],
+                linked: &context.linked.borrow(),
+                probe_results: &[],
+                seeds: &context.seeds.borrow(),
+                state: *context.state.borrow(),
                 healthy: true,
             },
         );
         Self {
-            state: wiring.state.subscribe(),
+            state: context.state.subscribe(),
             snapshots: watch::Sender::new(Arc::new(first)),
-            started: Instant::now(),
-            generation: wiring.config.generation,
-            live: Live::default(),
-            findings: Vec::new(),
-            probe: Probe::new(wiring.config.detector.gossip_interval),
-            roster,
-            wiring,
+            started_at: Instant::now(),
+            generation: context.config.generation,
+            live_nodes: LiveNodes::default(),
+            probe_results: Vec::new(),
+            discovery: Discovery::new(context.config.detector.gossip_interval),
+            member_tracker: tracker,
+            context,
         }
     }
 
@@ -106,34 +106,34 @@ impl GossipTask {
     }
 
     pub(super) async fn run(mut self) {
-        while !self.wiring.stop.is_cancelled() {
+        while !self.context.stop.is_cancelled() {
             let handle = self.start_chitchat().await;
-            let ended = match &handle {
-                Ok(handle) => self.follow(handle).await,
+            let exit = match &handle {
+                Ok(handle) => self.supervise(handle).await,
                 Err(error) => {
                     tracing::error!(%error, "gossip.failed");
-                    GossipEnd::Failed
+                    GossipExit::Failed
                 }
             };
             if let Ok(handle) = handle {
                 // The termination watcher has told the result already, or nobody needs it.
                 let _ = handle.shutdown().await;
             }
-            if matches!(ended, GossipEnd::Stopped) || self.wiring.transport.is_closed().await {
+            if matches!(exit, GossipExit::Stopped) || self.context.transport.is_closed().await {
                 break;
             }
-            tracing::error!(node = %self.wiring.config.id, "gossip.restarting");
+            tracing::error!(node = %self.context.config.id, "gossip.restarting");
             self.generation += 1;
             self.publish(false);
-            let stop = self.wiring.stop.clone();
-            stop.run_until_cancelled(sleep(RESTART_AFTER)).await;
-            self.roster.doubt(self.now(), RESTART_AFTER.as_millis() as u64);
+            let stop = self.context.stop.clone();
+            stop.run_until_cancelled(sleep(RESTART_DELAY)).await;
+            self.member_tracker.record_outage(self.now(), RESTART_DELAY.as_millis() as u64);
         }
         self.publish(false);
     }
 
     async fn start_chitchat(&self) -> anyhow::Result<ChitchatHandle> {
-        let config = &self.wiring.config;
+        let config = &self.context.config;
         let detector = config.detector;
         let chitchat = ChitchatConfig {
             chitchat_id: ChitchatId::new(
@@ -147,94 +147,100 @@ impl GossipTask {
             // Membership resolves and probes the seeds itself.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
-                phi_threshold: detector.phi,
-                sampling_window_size: SAMPLES,
-                max_interval: SAMPLE_MAX.max(SAMPLE_ROUNDS * detector.gossip_interval),
+                phi_threshold: detector.phi_threshold,
+                sampling_window_size: SAMPLING_WINDOW_SIZE,
+                max_interval: SAMPLE_INTERVAL_MAX.max(SAMPLE_ROUNDS_MIN * detector.gossip_interval),
                 initial_interval: detector.gossip_interval,
-                dead_node_grace_period: detector.dead_grace,
+                dead_node_grace_period: detector.dead_node_grace_period,
             },
-            marked_for_deletion_grace_period: detector.dead_grace / 2,
+            marked_for_deletion_grace_period: detector.dead_node_grace_period / 2,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        spawn_chitchat(chitchat, self.roster.me().facts.to_pairs(), &self.wiring.transport).await
+        spawn_chitchat(
+            chitchat,
+            self.member_tracker.me().metadata.to_pairs(),
+            &self.context.transport,
+        )
+        .await
     }
 
     /// Follows one run of chitchat until it ends or this task is stopped.
-    async fn follow(&mut self, handle: &ChitchatHandle) -> GossipEnd {
+    async fn supervise(&mut self, handle: &ChitchatHandle) -> GossipExit {
         let mut live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
         live.mark_changed();
         // The watcher above reports changes only at this node's next gossip round. This event tells
         // at once that a node leaves.
-        let states = Arc::new(Notify::new());
+        let state_changed = Arc::new(Notify::new());
         let notify = |chitchat: &mut Chitchat| {
-            let changed = Arc::clone(&states);
-            chitchat.subscribe_event(facts::STATE, move |_| changed.notify_one())
+            let changed = Arc::clone(&state_changed);
+            chitchat.subscribe_event(metadata::STATE, move |_| changed.notify_one())
         };
         let _listener = handle.with_chitchat(notify).await;
-        let (mut said, mut room) = (self.roster.me().facts.clone(), Headroom::Enough);
+        let (mut announced, mut headroom) =
+            (self.member_tracker.me().metadata.clone(), Headroom::Enough);
         let mut gateways = Vec::new();
-        let mut ended = std::pin::pin!(handle.termination_watcher());
+        let mut terminated = std::pin::pin!(handle.termination_watcher());
         let mut tick = interval(Duration::from_millis(TICK_MS));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let stop = self.wiring.stop.clone();
+        let stop = self.context.stop.clone();
         loop {
             let mut is_tick = false;
             // A source whose other end is gone is skipped. All arms are cancel-safe.
             tokio::select! {
-                () = stop.cancelled() => return GossipEnd::Stopped,
-                result = &mut ended => {
+                () = stop.cancelled() => return GossipExit::Stopped,
+                result = &mut terminated => {
                     tracing::error!(?result, "gossip.ended");
-                    return GossipEnd::Failed;
+                    return GossipExit::Failed;
                 }
-                Ok(()) = live.changed() => self.live.read(&live.borrow_and_update(), &self.roster),
-                () = states.notified() => {
-                    let live = handle.with_chitchat(|chitchat| live_nodes(chitchat)).await;
-                    self.live.read(&live, &self.roster);
+                Ok(()) = live.changed() => self.live_nodes.update(&live.borrow_and_update(), &self.member_tracker),
+                () = state_changed.notified() => {
+                    let live = handle.with_chitchat(|chitchat| live_node_states(chitchat)).await;
+                    self.live_nodes.update(&live, &self.member_tracker);
                 }
-                Some(finding) = self.wiring.findings.recv() => self.findings.push(finding),
-                Ok(()) = self.wiring.linked.changed() => {}
-                Ok(()) = self.wiring.seeds.changed() => {}
+                Some(result) = self.context.probe_results.recv() => self.probe_results.push(result),
+                Ok(()) = self.context.linked.changed() => {}
+                Ok(()) = self.context.seeds.changed() => {}
                 Ok(()) = self.state.changed() => {}
-                Ok(()) = self.wiring.room.changed() => {}
-                Ok(()) = self.wiring.gateways.changed() => {}
+                Ok(()) = self.context.headroom.changed() => {}
+                Ok(()) = self.context.gateways.changed() => {}
                 _ = tick.tick() => is_tick = true,
             }
             let now = self.now();
             if !is_tick {
-                self.roster.stir(now);
+                self.member_tracker.mark_changed(now);
             }
             // A death can't wait. That a lifeline was made can.
-            let is_urgent = self.findings.iter().any(|finding| !finding.link_answers);
-            if !self.roster.rests(now) || is_urgent {
+            let is_urgent = self.probe_results.iter().any(|result| !result.link_responds);
+            if !self.member_tracker.is_throttled(now) || is_urgent {
                 self.publish(true);
-                self.say(handle, &mut said).await;
+                self.announce_metadata(handle, &mut announced).await;
             }
-            self.say_room(handle, &mut room).await;
-            self.say_gateways(handle, &mut gateways).await;
-            self.probe(handle);
+            self.announce_headroom(handle, &mut headroom).await;
+            self.announce_gateways(handle, &mut gateways).await;
+            self.probe_unknown_addresses(handle);
         }
     }
 
     fn now(&self) -> Millis {
-        Millis(self.started.elapsed().as_millis() as u64)
+        Millis(self.started_at.elapsed().as_millis() as u64)
     }
 
     /// Publishes a snapshot if it differs from the last one.
     fn publish(&mut self, healthy: bool) {
         let now = self.now();
-        let seeds = self.wiring.seeds.borrow_and_update();
-        let recovering = *self.wiring.state.borrow() == MemberState::Recovering;
-        if !seeds.foreign && !recovering && !self.snapshots.borrow().has_recovering() {
+        let seeds = self.context.seeds.borrow_and_update();
+        let recovering = *self.context.state.borrow() == MemberState::Recovering;
+        if !seeds.has_remote && !recovering && !self.snapshots.borrow().has_recovering() {
             // Every name turned out to be this node, so this node starts a cluster.
-            facts::raise(&self.wiring.state, MemberState::Up);
+            metadata::advance_state(&self.context.state, MemberState::Up);
         }
-        let snapshot = self.roster.observe(
+        let snapshot = self.member_tracker.observe(
             now,
             Inputs {
-                sightings: &self.live.sightings,
-                linked: &self.wiring.linked.borrow_and_update(),
-                findings: &std::mem::take(&mut self.findings),
+                observations: &self.live_nodes.observations,
+                linked: &self.context.linked.borrow_and_update(),
+                probe_results: &std::mem::take(&mut self.probe_results),
                 seeds: &seeds,
                 state: *self.state.borrow_and_update(),
                 healthy,
@@ -249,65 +255,69 @@ impl GossipTask {
             true
         });
         if is_new {
-            self.roster.stir(now);
+            self.member_tracker.mark_changed(now);
         }
     }
 
     /// Gossips this node's facts if they have changed.
-    async fn say(&self, handle: &ChitchatHandle, said: &mut MemberFacts) {
-        let facts = &self.roster.me().facts;
-        if facts == said {
+    async fn announce_metadata(&self, handle: &ChitchatHandle, announced: &mut MemberMetadata) {
+        let metadata = &self.member_tracker.me().metadata;
+        if metadata == announced {
             return;
         }
         handle
             .with_chitchat(|chitchat| {
                 let state = chitchat.self_node_state();
                 // A value that stays the same isn't sent again.
-                state.set(facts::LINKS, facts.links_text());
-                state.set(facts::UNLINKED, facts.unlinked_text());
-                state.set(facts::CENSUS, facts.census_text());
-                state.set(facts::AWAITS, facts.awaits_text());
-                state.set(facts::STATE, facts.state_text());
-                if facts.stable != said.stable {
-                    state.set(facts::STABLE, facts.stable_text());
+                state.set(metadata::LINKS, metadata.encode_links());
+                state.set(metadata::UNLINKED, metadata.encode_unlinked());
+                state.set(metadata::MEMBER_DIGEST, metadata.encode_member_digest());
+                state.set(metadata::DISTRUSTED, metadata.encode_distrusted());
+                state.set(metadata::STATE, metadata.encode_state());
+                if metadata.stable_memberships != announced.stable_memberships {
+                    state.set(metadata::STABLE_MEMBERSHIPS, metadata.encode_stable_memberships());
                 }
             })
             .await;
-        if facts.state == MemberState::Leaving && said.state != MemberState::Leaving {
+        if metadata.state == MemberState::Leaving && announced.state != MemberState::Leaving {
             let snapshot = self.snapshots.borrow().clone();
             let peers = snapshot.members.iter().filter(|member| member.id != snapshot.me);
-            for peer in peers.take(FAREWELLS_MAX) {
+            for peer in peers.take(LEAVE_FANOUT_MAX) {
                 // Fails only if chitchat has ended.
                 let _ = handle.gossip(peer.address);
             }
         }
-        *said = facts.clone();
+        *announced = metadata.clone();
     }
 
     /// Gossips this node's room if it has changed.
-    async fn say_room(&mut self, handle: &ChitchatHandle, said: &mut Headroom) {
-        let room = *self.wiring.room.borrow_and_update();
-        if std::mem::replace(said, room) != room {
-            let text = facts::room_text(room);
-            handle.with_chitchat(|it| it.self_node_state().set(facts::ROOM, text)).await;
+    async fn announce_headroom(&mut self, handle: &ChitchatHandle, announced: &mut Headroom) {
+        let headroom = *self.context.headroom.borrow_and_update();
+        if std::mem::replace(announced, headroom) != headroom {
+            let text = metadata::encode_headroom(headroom);
+            handle.with_chitchat(|it| it.self_node_state().set(metadata::HEADROOM, text)).await;
         }
     }
 
     /// Gossips which gateways in PHP are registered at this node, if that has changed.
-    async fn say_gateways(&mut self, handle: &ChitchatHandle, said: &mut Vec<SocketAddrV4>) {
-        let gateways = self.wiring.gateways.borrow_and_update().clone();
-        if gateways != *said {
-            let text = facts::gateways_text(&gateways);
-            handle.with_chitchat(|it| it.self_node_state().set(facts::GATEWAYS, &text)).await;
-            *said = gateways;
+    async fn announce_gateways(
+        &mut self,
+        handle: &ChitchatHandle,
+        announced: &mut Vec<SocketAddrV4>,
+    ) {
+        let gateways = self.context.gateways.borrow_and_update().clone();
+        if gateways != *announced {
+            let text = metadata::encode_gateways(&gateways);
+            handle.with_chitchat(|it| it.self_node_state().set(metadata::GATEWAYS, &text)).await;
+            *announced = gateways;
         }
     }
 
     /// Gossips with seeds and lost members, which chitchat doesn't know of.
-    fn probe(&mut self, handle: &ChitchatHandle) {
+    fn probe_unknown_addresses(&mut self, handle: &ChitchatHandle) {
         let now = self.now();
         let snapshot = self.snapshots.borrow().clone();
-        for address in self.probe.due(now, &snapshot) {
+        for address in self.discovery.due_addresses(now, &snapshot) {
             // Fails only if chitchat has ended.
             let _ = handle.gossip(address);
         }
@@ -315,18 +325,18 @@ impl GossipTask {
 }
 
 /// The live nodes, in the form in which chitchat's watcher reports them.
-fn live_nodes(chitchat: &Chitchat) -> BTreeMap<ChitchatId, NodeState> {
+fn live_node_states(chitchat: &Chitchat) -> BTreeMap<ChitchatId, NodeState> {
     let live = chitchat.live_nodes();
     live.filter_map(|id| Some((id.clone(), chitchat.node_state(id)?.clone()))).collect()
 }
 
 fn log_changes(before: &Snapshot, after: &Snapshot) {
-    let is_in =
+    let contains =
         |snapshot: &Snapshot, member: &LiveMember| snapshot.member(member.id.incarnation).is_some();
-    for member in after.members.iter().filter(|member| !is_in(before, member)) {
+    for member in after.members.iter().filter(|member| !contains(before, member)) {
         tracing::info!(peer = %member.id, address = %member.address, "member.found");
     }
-    for member in before.members.iter().filter(|member| !is_in(after, member)) {
+    for member in before.members.iter().filter(|member| !contains(after, member)) {
         tracing::info!(peer = %member.id, address = %member.address, "member.lost");
     }
     for node in after.dead.iter().filter(|node| !before.dead.contains(node)) {
@@ -336,8 +346,8 @@ fn log_changes(before: &Snapshot, after: &Snapshot) {
         let names: Vec<&str> = after.view.members().iter().map(|m| m.id.name.as_str()).collect();
         tracing::info!(hash = format_args!("{:016x}", after.view.hash()), ?names, "view.changed");
     }
-    if let (None, Some(later)) = (&before.replaced_by, &after.replaced_by) {
-        tracing::error!(node = %after.me, by = %later.id, address = %later.address, "node.replaced");
+    if let (None, Some(replacement)) = (&before.replaced_by, &after.replaced_by) {
+        tracing::error!(node = %after.me, by = %replacement.id, address = %replacement.address, "node.replaced");
     }
     if !before.stalled && after.stalled {
         tracing::warn!("node.stalled");

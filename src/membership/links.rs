@@ -1,7 +1,7 @@
 //! This node's report of its links: the peers with a working one, by the hash of their names.
 use std::collections::BTreeMap;
 
-use super::facts::LINKS_MAX;
+use super::metadata::LINKS_MAX;
 use crate::ownership::view::NameHash;
 use crate::protocol::ids::{NodeId, NodeName};
 use crate::protocol::time::Millis;
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_reported_at_once_and_missed_late() {
+    fn a_new_link_is_reported_immediately_and_a_broken_one_after_a_delay() {
         let mut report = LinkReport::default();
         let (a, b) = (peer("a"), peer("b"));
         let mut both = vec![NameHash::of(&a.name), NameHash::of(&b.name)];
@@ -55,12 +55,12 @@ mod tests {
             report.observe(Millis(5_000 + BROKEN_AFTER_MS - 1), std::slice::from_ref(&a)),
             both
         );
-        let left = report.observe(Millis(5_000 + BROKEN_AFTER_MS), std::slice::from_ref(&a));
-        assert_eq!(left, [NameHash::of(&a.name)]);
+        let remaining = report.observe(Millis(5_000 + BROKEN_AFTER_MS), std::slice::from_ref(&a));
+        assert_eq!(remaining, [NameHash::of(&a.name)]);
     }
 
     #[test]
-    fn a_link_that_is_back_in_time_was_never_broken() {
+    fn a_link_that_recovers_in_time_is_never_reported_as_broken() {
         let mut report = LinkReport::default();
         report.observe(Millis(0), &[peer("a")]);
         report.observe(Millis(100), &[]);

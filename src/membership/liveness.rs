@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::confirmed_deaths::ConfirmedDeaths;
 use super::snapshot::LiveMember;
-use super::verdicts::Verdicts;
 use crate::protocol::ids::NodeName;
 use crate::protocol::time::Millis;
 
@@ -14,7 +14,7 @@ pub const MEMBERS_MAX: usize = 2_048;
 
 /// A process that gossip calls live.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sighting {
+pub struct MemberObservation {
     /// Greater for a later start of the same name.
     pub generation: u64,
     /// The process as a member.
@@ -22,22 +22,22 @@ pub struct Sighting {
 }
 
 #[derive(Clone, Debug)]
-struct HeldSighting {
-    sighting: Sighting,
+struct TrackedMember {
+    observation: MemberObservation,
     missing_since: Option<Millis>,
 }
 
 /// Remembers which nodes are live.
 #[derive(Clone, Debug)]
 pub struct Liveness {
-    hold_ms: u64,
-    held: BTreeMap<NodeName, HeldSighting>,
+    suspicion_timeout_ms: u64,
+    members: BTreeMap<NodeName, TrackedMember>,
 }
 
 impl Liveness {
-    /// Starts without live nodes. A node that gossip drops is held for `hold_ms`.
-    pub fn new(hold_ms: u64) -> Self {
-        Self { hold_ms, held: BTreeMap::new() }
+    /// Starts without live nodes. A node that gossip drops is held for `suspicion_timeout_ms`.
+    pub fn new(suspicion_timeout_ms: u64) -> Self {
+        Self { suspicion_timeout_ms, members: BTreeMap::new() }
     }
 
     /// Takes the nodes that gossip calls live, and returns those that died. While this process is
@@ -46,32 +46,33 @@ impl Liveness {
         &mut self,
         now: Millis,
         stalled: bool,
-        sightings: &[Sighting],
-        verdicts: &Verdicts,
+        observations: &[MemberObservation],
+        deaths: &ConfirmedDeaths,
     ) -> Vec<Arc<LiveMember>> {
-        let is_dead = |sighting: &Sighting| verdicts.is_dead(sighting.member.id.incarnation);
-        let mut newest: BTreeMap<&NodeName, &Sighting> = BTreeMap::new();
-        for sighting in sightings.iter().filter(|seen| !is_dead(seen)).take(MEMBERS_MAX) {
-            let seen = newest.entry(&sighting.member.id.name).or_insert(sighting);
-            if sighting.generation > seen.generation {
-                *seen = sighting;
+        let is_dead =
+            |observation: &MemberObservation| deaths.is_dead(observation.member.id.incarnation);
+        let mut newest: BTreeMap<&NodeName, &MemberObservation> = BTreeMap::new();
+        for observation in observations.iter().filter(|seen| !is_dead(seen)).take(MEMBERS_MAX) {
+            let seen = newest.entry(&observation.member.id.name).or_insert(observation);
+            if observation.generation > seen.generation {
+                *seen = observation;
             }
         }
-        for (&name, &sighting) in &newest {
-            self.see(name, sighting);
+        for (&name, &observation) in &newest {
+            self.record(name, observation);
         }
-        let (hold_ms, mut died) = (self.hold_ms, Vec::new());
-        self.held.retain(|name, held| {
+        let (suspicion_timeout_ms, mut died) = (self.suspicion_timeout_ms, Vec::new());
+        self.members.retain(|name, tracked| {
             let seen = newest.get(name);
-            if seen.is_some_and(|seen| seen.generation >= held.sighting.generation) {
-                held.missing_since = None;
+            if seen.is_some_and(|seen| seen.generation >= tracked.observation.generation) {
+                tracked.missing_since = None;
                 return true;
             }
-            let since = *held.missing_since.get_or_insert(now);
-            let silent = !stalled && now.since(since) >= hold_ms;
-            let dead = silent || is_dead(&held.sighting);
+            let since = *tracked.missing_since.get_or_insert(now);
+            let silent = !stalled && now.since(since) >= suspicion_timeout_ms;
+            let dead = silent || is_dead(&tracked.observation);
             if dead {
-                died.push(held.sighting.member.clone());
+                died.push(tracked.observation.member.clone());
             }
             !dead
         });
@@ -79,35 +80,36 @@ impl Liveness {
     }
 
     /// Notes a sighting. An older incarnation never replaces a later one that is still held.
-    fn see(&mut self, name: &NodeName, sighting: &Sighting) {
-        match self.held.get_mut(name) {
-            Some(held) if held.sighting.generation <= sighting.generation => {
-                held.sighting = sighting.clone();
+    fn record(&mut self, name: &NodeName, observation: &MemberObservation) {
+        match self.members.get_mut(name) {
+            Some(tracked) if tracked.observation.generation <= observation.generation => {
+                tracked.observation = observation.clone();
             }
             Some(_) => {}
             None => {
-                let held = HeldSighting { sighting: sighting.clone(), missing_since: None };
-                self.held.insert(name.clone(), held);
+                let tracked =
+                    TrackedMember { observation: observation.clone(), missing_since: None };
+                self.members.insert(name.clone(), tracked);
             }
         }
     }
 
     /// The live members, in order of their names.
     pub fn live(&self) -> impl Iterator<Item = &Arc<LiveMember>> {
-        self.held.values().map(|held| &held.sighting.member)
+        self.members.values().map(|tracked| &tracked.observation.member)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::config::Detector;
+    use crate::membership::config::FailureDetector;
     use crate::membership::tests::live_member;
-    use crate::protocol::contact::{Finding, PortAnswer};
+    use crate::protocol::reachability::{PortStatus, ProbeResult};
 
-    fn sighting(name: &str, generation: u64) -> Sighting {
+    fn observation(name: &str, generation: u64) -> MemberObservation {
         let member = live_member(name, u128::from(generation));
-        Sighting { generation, member: Arc::new(member) }
+        MemberObservation { generation, member: Arc::new(member) }
     }
 
     fn live(liveness: &Liveness) -> Vec<(String, u128)> {
@@ -120,83 +122,88 @@ mod tests {
         liveness: &mut Liveness,
         now: Millis,
         stalled: bool,
-        sightings: &[Sighting],
+        observations: &[MemberObservation],
     ) -> Vec<Arc<LiveMember>> {
-        liveness.observe(now, stalled, sightings, &Verdicts::new(&Detector::default()))
+        liveness.observe(
+            now,
+            stalled,
+            observations,
+            &ConfirmedDeaths::new(&FailureDetector::default()),
+        )
     }
 
-    fn alone() -> Vec<(String, u128)> {
+    fn only_a() -> Vec<(String, u128)> {
         vec![("a".to_owned(), 1)]
     }
 
     #[test]
-    fn a_missing_node_is_held_and_then_dead() {
+    fn a_missing_node_is_dead_after_the_suspicion_timeout() {
         let mut liveness = Liveness::new(200);
-        observe(&mut liveness, Millis(0), false, &[sighting("a", 1), sighting("b", 1)]);
+        observe(&mut liveness, Millis(0), false, &[observation("a", 1), observation("b", 1)]);
         for now in [1_000, 1_199] {
-            let died = observe(&mut liveness, Millis(now), false, &[sighting("a", 1)]);
+            let died = observe(&mut liveness, Millis(now), false, &[observation("a", 1)]);
             assert_eq!((died.len(), live(&liveness).len()), (0, 2));
         }
-        let died = observe(&mut liveness, Millis(1_200), false, &[sighting("a", 1)]);
-        assert_eq!((died.len(), live(&liveness)), (1, alone()));
+        let died = observe(&mut liveness, Millis(1_200), false, &[observation("a", 1)]);
+        assert_eq!((died.len(), live(&liveness)), (1, only_a()));
     }
 
     #[test]
-    fn a_node_that_is_back_within_the_hold_never_died() {
+    fn a_node_that_returns_within_the_suspicion_timeout_stays_live() {
         let mut liveness = Liveness::new(200);
-        observe(&mut liveness, Millis(0), false, &[sighting("a", 1)]);
+        observe(&mut liveness, Millis(0), false, &[observation("a", 1)]);
         observe(&mut liveness, Millis(100), false, &[]);
-        observe(&mut liveness, Millis(290), false, &[sighting("a", 1)]);
+        observe(&mut liveness, Millis(290), false, &[observation("a", 1)]);
         assert!(observe(&mut liveness, Millis(400), false, &[]).is_empty());
-        assert_eq!(live(&liveness), alone(), "the hold begins anew");
+        assert_eq!(live(&liveness), only_a(), "the hold begins anew");
     }
 
     #[test]
-    fn a_stalled_node_believes_no_death() {
+    fn a_stalled_node_declares_no_node_dead() {
         let mut liveness = Liveness::new(200);
-        observe(&mut liveness, Millis(0), false, &[sighting("a", 1)]);
+        observe(&mut liveness, Millis(0), false, &[observation("a", 1)]);
         assert!(observe(&mut liveness, Millis(9_000), true, &[]).is_empty());
         assert!(observe(&mut liveness, Millis(9_900), true, &[]).is_empty());
-        assert_eq!(live(&liveness), alone());
+        assert_eq!(live(&liveness), only_a());
         assert_eq!(observe(&mut liveness, Millis(10_000), false, &[]).len(), 1);
     }
 
     #[test]
     fn the_newest_incarnation_of_a_name_counts() {
         let mut liveness = Liveness::new(200);
-        observe(&mut liveness, Millis(0), false, &[sighting("a", 1)]);
-        observe(&mut liveness, Millis(10), false, &[sighting("a", 2), sighting("a", 1)]);
+        observe(&mut liveness, Millis(0), false, &[observation("a", 1)]);
+        observe(&mut liveness, Millis(10), false, &[observation("a", 2), observation("a", 1)]);
         assert_eq!(live(&liveness), [("a".to_owned(), 2)]);
-        let died = observe(&mut liveness, Millis(300), false, &[sighting("a", 2)]);
+        let died = observe(&mut liveness, Millis(300), false, &[observation("a", 2)]);
         assert!(died.is_empty(), "the first one was replaced, it didn't die");
     }
 
     #[test]
-    fn an_older_incarnation_comes_back_only_when_the_newer_is_dead() {
+    fn an_older_incarnation_counts_again_only_when_the_newer_is_dead() {
         let mut liveness = Liveness::new(200);
-        observe(&mut liveness, Millis(0), false, &[sighting("a", 2)]);
-        observe(&mut liveness, Millis(10), false, &[sighting("a", 1)]);
+        observe(&mut liveness, Millis(0), false, &[observation("a", 2)]);
+        observe(&mut liveness, Millis(10), false, &[observation("a", 1)]);
         assert_eq!(live(&liveness), [("a".to_owned(), 2)]);
-        observe(&mut liveness, Millis(210), false, &[sighting("a", 1)]);
-        observe(&mut liveness, Millis(220), false, &[sighting("a", 1)]);
-        assert_eq!(live(&liveness), alone());
+        observe(&mut liveness, Millis(210), false, &[observation("a", 1)]);
+        observe(&mut liveness, Millis(220), false, &[observation("a", 1)]);
+        assert_eq!(live(&liveness), only_a());
     }
 
     #[test]
-    fn who_is_known_to_be_dead_dies_at_once_whatever_gossip_says() {
+    fn a_confirmed_death_overrides_gossip_immediately() {
         let mut liveness = Liveness::new(200);
-        let both = [sighting("a", 1), sighting("b", 2)];
+        let both = [observation("a", 1), observation("b", 2)];
         observe(&mut liveness, Millis(0), false, &both);
-        let mut verdicts = Verdicts::new(&Detector::default());
+        let mut deaths = ConfirmedDeaths::new(&FailureDetector::default());
         let bob = live_member("b", 2).id;
-        let finding = Finding { node: bob, port: PortAnswer::Refused, link_answers: false };
-        verdicts.hear(Millis(10), false, &finding);
-        assert_eq!(liveness.observe(Millis(10), false, &both, &verdicts).len(), 1);
-        assert_eq!(live(&liveness), alone());
-        assert!(liveness.observe(Millis(60), false, &both, &verdicts).is_empty(), "it died once");
+        let result = ProbeResult { node: bob, port: PortStatus::Refused, link_responds: false };
+        deaths.handle_probe_result(Millis(10), false, &result);
+        assert_eq!(liveness.observe(Millis(10), false, &both, &deaths).len(), 1);
+        assert_eq!(live(&liveness), only_a());
+        assert!(liveness.observe(Millis(60), false, &both, &deaths).is_empty(), "it died once");
 
-        let restarted = [sighting("a", 1), sighting("b", 2), sighting("b", 3)];
-        liveness.observe(Millis(110), false, &restarted, &verdicts);
+        let restarted = [observation("a", 1), observation("b", 2), observation("b", 3)];
+        liveness.observe(Millis(110), false, &restarted, &deaths);
         assert_eq!(live(&liveness).last(), Some(&("b".to_owned(), 3)));
     }
 }

@@ -6,17 +6,17 @@
 //! In reading order:
 //!
 //! - [`config`]: what the node gives it at the start.
-//! - [`facts`]: what members gossip of themselves, as text and as types.
+//! - [`metadata`]: what members gossip of themselves, as text and as types.
 //! - [`snapshot`]: its result.
-//! - [`roster`]: makes a snapshot from gossip and links. Pure, like its parts: [`stall`] (was this
-//!   process stalled?), [`liveness`] (which nodes are live), [`verdicts`] (which processes are
-//!   known to be gone), [`reunion`] (when lost members count again), [`links`] (what this node
+//! - [`member_tracker`]: makes a snapshot from gossip and links. Pure, like its parts: [`stall`] (was this
+//!   process stalled?), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are
+//!   known to be gone), [`rejoin_barrier`] (when lost members count again), [`links`] (what this node
 //!   reports of its links), [`view_tracker`] (which nodes are in the view), [`relay`] (which nodes
 //!   are reached through others). It asks [`crate::ownership::quorum`] whether this part of a cut
 //!   cluster may serve.
-//! - [`seeds`]: the addresses of the seeds; [`probe`]: which addresses to try next; [`transport`]:
-//!   chitchat's socket; `live`: the nodes that chitchat calls live; `gossip`: the task.
-//! - [`lookout`]: turns a snapshot into what the cores get.
+//! - [`seeds`]: the addresses of the seeds; [`discovery`]: which addresses to try next; [`transport`]:
+//!   chitchat's socket; `live_nodes`: the nodes that chitchat calls live; `gossip`: the task.
+//! - [`cluster_state_builder`]: turns a snapshot into what the cores get.
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
@@ -28,31 +28,31 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::sync::DropGuard;
 
 use crate::memory::Headroom;
-use crate::protocol::contact::Finding;
 use crate::protocol::ids::NodeId;
+use crate::protocol::reachability::ProbeResult;
 
+pub mod cluster_state_builder;
 pub mod config;
-pub mod facts;
+pub mod confirmed_deaths;
+pub mod discovery;
 mod gossip;
 pub mod links;
-mod live;
+mod live_nodes;
 pub mod liveness;
-pub mod lookout;
-mod older;
-pub mod probe;
+pub mod member_tracker;
+pub mod metadata;
+mod older_nodes;
+pub mod rejoin_barrier;
 pub mod relay;
-pub mod reunion;
-pub mod roster;
 pub mod seeds;
 pub mod snapshot;
 pub mod stall;
 pub mod transport;
-pub mod verdicts;
 pub mod view_tracker;
 
-pub use config::{Detector, MembershipConfig};
-pub use facts::MemberState;
-pub use lookout::Lookout;
+pub use cluster_state_builder::ClusterStateBuilder;
+pub use config::{FailureDetector, MembershipConfig};
+pub use metadata::MemberState;
 pub use snapshot::Snapshot;
 
 #[cfg(test)]
@@ -71,10 +71,10 @@ pub enum MembershipError {
     #[error("{0} seeds are configured, at most {max} are allowed", max = seeds::SEEDS_MAX)]
     Seeds(usize),
     /// A client URL that doesn't fit in gossip.
-    #[error("client URL is {0} bytes long, at most {max} are allowed", max = facts::URL_BYTES_MAX)]
+    #[error("client URL is {0} bytes long, at most {max} are allowed", max = metadata::URL_BYTES_MAX)]
     ClientUrl(usize),
     /// A weight outside the allowed range.
-    #[error("weight is {0}, expected 1 to {max}", max = facts::WEIGHT_MAX)]
+    #[error("weight is {0}, expected 1 to {max}", max = metadata::WEIGHT_MAX)]
     Weight(u16),
     /// A gossip interval that the detector can't work with.
     #[error("gossip interval is {0} ms, expected 20 to 5000")]
@@ -86,7 +86,7 @@ pub enum MembershipError {
 pub struct Membership {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     state: Arc<watch::Sender<MemberState>>,
-    room: watch::Sender<Headroom>,
+    headroom: watch::Sender<Headroom>,
     gateways: watch::Sender<Vec<SocketAddrV4>>,
     stop: DropGuard,
     task: JoinHandle<()>,
@@ -95,41 +95,47 @@ pub struct Membership {
 impl Membership {
     /// Starts gossiping; must be called on a runtime. If `gossip_out` is full, messages are
     /// dropped. `gossip_in` must bring authenticated messages only, each with the address that its
-    /// sender advertises. `linked` lists the peers with a working link now. `findings` may bring
+    /// sender advertises. `linked` lists the peers with a working link now. `probe_results` may bring
     /// what was found out about peers whose connection ended.
     pub fn start(
         config: MembershipConfig,
         gossip_out: mpsc::Sender<GossipMessage>,
         gossip_in: mpsc::Receiver<GossipMessage>,
         linked: watch::Receiver<Vec<NodeId>>,
-        findings: mpsc::Receiver<Finding>,
+        probe_results: mpsc::Receiver<ProbeResult>,
     ) -> Result<Self, MembershipError> {
-        let seed_list = config.check()?;
-        let known = seeds::Seeds::literal(&seed_list, &config);
-        let state = match known.foreign {
-            _ if config.recovers => MemberState::Recovering,
+        let seed_list = config.validate()?;
+        let known_seeds = seeds::Seeds::before_lookup(&seed_list, &config);
+        let state = match known_seeds.has_remote {
+            _ if config.starts_recovering => MemberState::Recovering,
             true => MemberState::Joining,
             false => MemberState::Up,
         };
         let state = Arc::new(watch::Sender::new(state));
-        let room = watch::Sender::new(Headroom::Enough);
+        let headroom = watch::Sender::new(Headroom::Enough);
         let gateways = watch::Sender::new(Vec::new());
-        let tasks = config.tasks.clone();
+        let spawner = config.spawner.clone();
         let stop = CancellationToken::new();
-        let shell = gossip::GossipTask::new(gossip::Wiring {
-            seeds: seeds::watch(seed_list, known, state.subscribe(), &config, stop.clone()),
+        let gossip_task = gossip::GossipTask::new(gossip::GossipContext {
+            seeds: seeds::spawn_resolver(
+                seed_list,
+                known_seeds,
+                state.subscribe(),
+                &config,
+                stop.clone(),
+            ),
             transport: transport::ChannelTransport::new(gossip_out, gossip_in),
             state: state.clone(),
-            room: room.subscribe(),
+            headroom: headroom.subscribe(),
             gateways: gateways.subscribe(),
             stop: stop.clone(),
             linked,
-            findings,
+            probe_results,
             config,
         });
-        let snapshots = shell.snapshots();
-        let task = tasks.part("membership", shell.run());
-        Ok(Self { snapshots, state, room, gateways, stop: stop.drop_guard(), task })
+        let snapshots = gossip_task.snapshots();
+        let task = spawner.spawn_critical("membership", gossip_task.run());
+        Ok(Self { snapshots, state, headroom, gateways, stop: stop.drop_guard(), task })
     }
 
     /// The current snapshot, and each later one.
@@ -139,7 +145,7 @@ impl Membership {
 
     /// Announces a later state of this node. States go one way: an earlier one is ignored.
     pub fn set_state(&self, state: MemberState) {
-        facts::raise(&self.state, state);
+        metadata::advance_state(&self.state, state);
     }
 
     /// The state that this node announces now, and each later one.
@@ -149,17 +155,17 @@ impl Membership {
 
     /// [`Membership::set_state`] as a function that another task can own.
     pub fn state_setter(&self) -> impl FnOnce(MemberState) + Send + 'static {
-        let own = self.state.clone();
-        move |state| facts::raise(&own, state)
+        let sender = self.state.clone();
+        move |state| metadata::advance_state(&sender, state)
     }
 
     /// Through this sender, the node tells the others whether it has memory for more copies.
-    pub fn room_setter(&self) -> watch::Sender<Headroom> {
-        self.room.clone()
+    pub fn headroom_sender(&self) -> watch::Sender<Headroom> {
+        self.headroom.clone()
     }
 
     /// Through this sender, the node tells the others of the gateways in PHP that are registered at it.
-    pub fn gateways_setter(&self) -> watch::Sender<Vec<SocketAddrV4>> {
+    pub fn gateways_sender(&self) -> watch::Sender<Vec<SocketAddrV4>> {
         self.gateways.clone()
     }
 

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::facts::MemberState;
+use super::metadata::MemberState;
 use super::snapshot::LiveMember;
 use crate::ownership::view::{Links, NameHash};
 use crate::protocol::ids::{Incarnation, NodeId};
@@ -19,25 +19,26 @@ pub fn relays(
     linked: &[NodeId],
 ) -> BTreeMap<Incarnation, Vec<Incarnation>> {
     let linked: BTreeSet<&NodeId> = linked.iter().collect();
-    let (near, far): (Vec<_>, Vec<_>) =
+    let (direct, indirect): (Vec<_>, Vec<_>) =
         members.iter().filter(|m| m.id != *me).partition(|member| linked.contains(&member.id));
-    if far.is_empty() {
+    if indirect.is_empty() {
         return BTreeMap::new();
     }
-    let near: Vec<(&NodeId, Links)> = near.iter().map(|m| (&m.id, m.facts.links())).collect();
+    let direct: Vec<(&NodeId, Links)> =
+        direct.iter().map(|m| (&m.id, m.metadata.links())).collect();
     let relays_of = |member: &Arc<LiveMember>| -> Vec<Incarnation> {
-        let (name, its) = (NameHash::of(&member.id.name), member.facts.links());
+        let (name, member_links) = (NameHash::of(&member.id.name), member.metadata.links());
         // Members don't tell to which others they have no link, if these aren't `up`. Those tell it themselves.
-        let is_up = member.facts.state == MemberState::Up;
+        let is_up = member.metadata.state == MemberState::Up;
         let reaches = |(peer, links): &&(&NodeId, Links)| {
-            links.reach(name) && (is_up || its.reach(NameHash::of(&peer.name)))
+            links.reaches(name) && (is_up || member_links.reaches(NameHash::of(&peer.name)))
         };
-        let mut reach: Vec<_> = near.iter().filter(reaches).collect();
-        reach.sort_by_key(|(peer, _)| !its.reach(NameHash::of(&peer.name)));
-        reach.iter().map(|(peer, _)| peer.incarnation).take(RELAYS_MAX).collect()
+        let mut candidates: Vec<_> = direct.iter().filter(reaches).collect();
+        candidates.sort_by_key(|(peer, _)| !member_links.reaches(NameHash::of(&peer.name)));
+        candidates.iter().map(|(peer, _)| peer.incarnation).take(RELAYS_MAX).collect()
     };
-    let reached = far.iter().map(|member| (member.id.incarnation, relays_of(member)));
-    reached.filter(|(_, relays)| !relays.is_empty()).collect()
+    let relayed = indirect.iter().map(|member| (member.id.incarnation, relays_of(member)));
+    relayed.filter(|(_, relays)| !relays.is_empty()).collect()
 }
 
 #[cfg(test)]
@@ -47,13 +48,13 @@ mod tests {
 
     fn member(name: &str, links: &[&str]) -> Arc<LiveMember> {
         let mut member = live_member(name, u128::from(name.as_bytes()[0]));
-        member.facts.links = links.iter().map(|l| NameHash::of(&l.parse().unwrap())).collect();
-        member.facts.links.sort();
+        member.metadata.links = links.iter().map(|l| NameHash::of(&l.parse().unwrap())).collect();
+        member.metadata.links.sort();
         Arc::new(member)
     }
 
     #[test]
-    fn a_member_out_of_reach_is_relayed_by_who_reaches_both() {
+    fn an_unlinked_member_is_relayed_by_a_peer_linked_with_both() {
         let members = [
             member("a", &["b", "c"]),
             member("b", &["a", "c", "d"]),
@@ -68,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_listed_by_both_ends_relays_first() {
+    fn a_relay_whose_link_both_endpoints_report_comes_first() {
         let members = [
             member("a", &["b", "c"]),
             member("b", &["a", "c", "d"]),
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_to_an_older_incarnation_reaches_nobody() {
+    fn a_link_to_an_older_incarnation_is_not_a_relay() {
         let members = [member("a", &[]), member("b", &["c"]), member("c", &["b"])];
         let mut old = members[1].id.clone();
         old.incarnation = Incarnation(0);

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::config::MembershipConfig;
-use super::facts::MemberState;
+use super::metadata::MemberState;
 use crate::protocol::ids::Incarnation;
 use crate::tasks;
 
@@ -25,17 +25,17 @@ pub const ADDRESSES_MAX: usize = 64;
 /// How often names are looked up.
 pub const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node does so that isn't up yet. It waits for others, and their addresses may be new.
-pub const FIRST_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+pub const STARTUP_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the names must stand for this node alone before it begins a cluster of its own. Others that start with it
 /// get their addresses at about the same time.
-pub const ALONE_AFTER: Duration = Duration::from_secs(3);
+pub const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 /// A lookup that takes longer has failed.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The answer to a lookup.
-pub type Lookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+pub type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 /// Looks up `HOST:PORT`.
-pub type Resolver = Arc<dyn Fn(String) -> Lookup + Send + Sync>;
+pub type Resolver = Arc<dyn Fn(String) -> LookupFuture + Send + Sync>;
 
 /// Looks names up as the operating system does.
 pub fn system_resolver() -> Resolver {
@@ -44,9 +44,9 @@ pub fn system_resolver() -> Resolver {
 
 /// Says which node has answered at an address. A seed's address needn't be the one that its node advertises.
 #[derive(Clone)]
-pub struct AnsweredAt(pub Arc<dyn Fn(SocketAddr) -> Option<Incarnation> + Send + Sync>);
+pub struct AddressLookup(pub Arc<dyn Fn(SocketAddr) -> Option<Incarnation> + Send + Sync>);
 
-impl fmt::Debug for AnsweredAt {
+impl fmt::Debug for AddressLookup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("AnsweredAt")
     }
@@ -78,9 +78,9 @@ impl FromStr for Seed {
         }
         let (host, port) = text.rsplit_once(':').ok_or(())?;
         let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
-        let named = (1..=253).contains(&host.len()) && host.bytes().all(allowed);
-        let numbered = port.parse::<u16>().is_ok_and(|port| port != 0);
-        if named && numbered { Ok(Self::Name(text.to_owned())) } else { Err(()) }
+        let is_valid_host = (1..=253).contains(&host.len()) && host.bytes().all(allowed);
+        let is_valid_port = port.parse::<u16>().is_ok_and(|port| port != 0);
+        if is_valid_host && is_valid_port { Ok(Self::Name(text.to_owned())) } else { Err(()) }
     }
 }
 
@@ -90,9 +90,9 @@ pub struct Seeds {
     /// Addresses that aren't this node's own, sorted.
     pub addresses: Vec<SocketAddr>,
     /// Whether some seed isn't this node itself. A name without an answer so far counts as another node.
-    pub foreign: bool,
+    pub has_remote: bool,
     /// The names without an answer so far.
-    pub unanswered: Vec<String>,
+    pub unresolved: Vec<String>,
 }
 
 impl Seeds {
@@ -100,48 +100,48 @@ impl Seeds {
     /// counts as one. A host may have an address of each IP version, so only those of one version count.
     pub(super) fn missing(
         &self,
-        own: SocketAddr,
+        own_address: SocketAddr,
         is_present: impl Fn(SocketAddr) -> bool,
     ) -> Vec<String> {
-        let is_like_own = |address: &SocketAddr| address.is_ipv4() == own.is_ipv4();
-        let all_count = !self.addresses.iter().any(is_like_own);
-        let counted = self.addresses.iter().filter(|address| all_count || is_like_own(address));
+        let is_same_family = |address: &SocketAddr| address.is_ipv4() == own_address.is_ipv4();
+        let count_all = !self.addresses.iter().any(is_same_family);
+        let counted = self.addresses.iter().filter(|address| count_all || is_same_family(address));
         let missing = counted.filter(|address| !is_present(**address));
-        missing.map(SocketAddr::to_string).chain(self.unanswered.iter().cloned()).collect()
+        missing.map(SocketAddr::to_string).chain(self.unresolved.iter().cloned()).collect()
     }
 
     /// The seeds before any name was looked up.
-    pub(super) fn literal(seeds: &[Seed], config: &MembershipConfig) -> Self {
-        let answers = seeds.iter().map(|seed| match seed {
+    pub(super) fn before_lookup(seeds: &[Seed], config: &MembershipConfig) -> Self {
+        let resolved = seeds.iter().map(|seed| match seed {
             Seed::Address(address) => Some(vec![*address]),
             Seed::Name(_) => None,
         });
-        Self::of(seeds.iter().zip(answers), config)
+        Self::from_lookups(seeds.iter().zip(resolved), config)
     }
 
     /// Combines the answers for all seeds; `None` = no answer yet.
-    fn of<'a>(
-        answers: impl Iterator<Item = (&'a Seed, Option<Vec<SocketAddr>>)>,
+    fn from_lookups<'a>(
+        resolved: impl Iterator<Item = (&'a Seed, Option<Vec<SocketAddr>>)>,
         config: &MembershipConfig,
     ) -> Self {
         let mut seeds = Self::default();
-        for (seed, answer) in answers {
-            if answer.is_none() {
-                seeds.unanswered.push(seed.to_string());
+        for (seed, lookup_result) in resolved {
+            if lookup_result.is_none() {
+                seeds.unresolved.push(seed.to_string());
             }
-            let addresses = answer.into_iter().flatten().take(ADDRESSES_MAX);
-            seeds.addresses.extend(addresses.filter(|&address| !config.is_me(address)));
+            let addresses = lookup_result.into_iter().flatten().take(ADDRESSES_MAX);
+            seeds.addresses.extend(addresses.filter(|&address| !config.is_own_address(address)));
         }
         seeds.addresses.sort_unstable();
         seeds.addresses.dedup();
-        seeds.foreign = !seeds.addresses.is_empty() || !seeds.unanswered.is_empty();
+        seeds.has_remote = !seeds.addresses.is_empty() || !seeds.unresolved.is_empty();
         seeds
     }
 }
 
 /// Starts looking up names, if there are any. The receiver always has the latest addresses. `state` is that of this
 /// node.
-pub(super) fn watch(
+pub(super) fn spawn_resolver(
     seeds: Vec<Seed>,
     known: Seeds,
     state: watch::Receiver<MemberState>,
@@ -151,29 +151,29 @@ pub(super) fn watch(
     let (tx, rx) = watch::channel(known);
     if seeds.iter().any(|seed| matches!(seed, Seed::Name(_))) {
         let config = config.clone();
-        tasks::errand("seeds", async move {
-            stop.run_until_cancelled(look_up_for_ever(seeds, config, state, tx)).await;
+        tasks::spawn_background("seeds", async move {
+            stop.run_until_cancelled(resolve_loop(seeds, config, state, tx)).await;
         });
     }
     rx
 }
 
-async fn look_up_for_ever(
+async fn resolve_loop(
     seeds: Vec<Seed>,
     config: MembershipConfig,
     state: watch::Receiver<MemberState>,
     tx: watch::Sender<Seeds>,
 ) {
-    let mut answers: Vec<Option<Vec<SocketAddr>>> = vec![None; seeds.len()];
+    let mut resolved: Vec<Option<Vec<SocketAddr>>> = vec![None; seeds.len()];
     let mut failed = vec![false; seeds.len()];
     let mut alone_since = None;
     loop {
-        let lookups = seeds.iter().map(|seed| look_up(seed, &config.resolver));
-        let found = futures_util::future::join_all(lookups).await;
-        for (index, found) in found.into_iter().enumerate() {
-            let failed_before = std::mem::replace(&mut failed[index], found.is_err());
-            match found {
-                Ok(addresses) => answers[index] = Some(addresses),
+        let lookups = seeds.iter().map(|seed| resolve(seed, &config.resolver));
+        let results = futures_util::future::join_all(lookups).await;
+        for (index, results) in results.into_iter().enumerate() {
+            let failed_before = std::mem::replace(&mut failed[index], results.is_err());
+            match results {
+                Ok(addresses) => resolved[index] = Some(addresses),
                 // The last answer stays: a name server that is down must not take a seed away.
                 Err(error) if !failed_before => {
                     tracing::warn!(seed = %seeds[index], %error, "seed.unresolved");
@@ -181,12 +181,12 @@ async fn look_up_for_ever(
                 Err(_) => {}
             }
         }
-        let mut known = Seeds::of(seeds.iter().zip(answers.iter().cloned()), &config);
-        if known.foreign {
+        let mut known = Seeds::from_lookups(seeds.iter().zip(resolved.iter().cloned()), &config);
+        if known.has_remote {
             alone_since = None;
         } else {
             let since = alone_since.get_or_insert_with(Instant::now);
-            known.foreign = since.elapsed() < ALONE_AFTER;
+            known.has_remote = since.elapsed() < BOOTSTRAP_DELAY;
         }
         tx.send_if_modified(|seeds| {
             let changed = *seeds != known;
@@ -194,16 +194,16 @@ async fn look_up_for_ever(
             changed
         });
         let is_up = *state.borrow() >= MemberState::Up;
-        sleep(if is_up { LOOKUP_INTERVAL } else { FIRST_LOOKUP_INTERVAL }).await;
+        sleep(if is_up { LOOKUP_INTERVAL } else { STARTUP_LOOKUP_INTERVAL }).await;
     }
 }
 
-async fn look_up(seed: &Seed, resolver: &Resolver) -> io::Result<Vec<SocketAddr>> {
+async fn resolve(seed: &Seed, resolver: &Resolver) -> io::Result<Vec<SocketAddr>> {
     match seed {
         Seed::Address(address) => Ok(vec![*address]),
         Seed::Name(name) => match timeout(LOOKUP_TIMEOUT, resolver(name.clone())).await {
             Ok(Ok(addresses)) if addresses.is_empty() => Err(io::ErrorKind::NotFound.into()),
-            Ok(answer) => answer,
+            Ok(lookup_result) => lookup_result,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         },
     }
@@ -217,9 +217,10 @@ mod tests {
     fn a_missing_host_counts_once() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
         let addresses = ["10.0.0.2:1", "10.0.0.3:1", "[fd00::2]:1", "[fd00::3]:1"].map(address);
-        let unanswered = vec!["n4:1".to_owned()];
-        let seeds = Seeds { addresses: addresses.to_vec(), foreign: true, unanswered };
-        let missing = seeds.missing(address("10.0.0.1:1"), |at| at == address("10.0.0.2:1"));
+        let unresolved = vec!["n4:1".to_owned()];
+        let seeds = Seeds { addresses: addresses.to_vec(), has_remote: true, unresolved };
+        let missing =
+            seeds.missing(address("10.0.0.1:1"), |candidate| candidate == address("10.0.0.2:1"));
         assert_eq!(missing, ["10.0.0.3:1", "n4:1"]);
     }
 

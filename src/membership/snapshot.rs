@@ -3,13 +3,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::facts::{Census, MemberFacts, MemberState};
+use super::metadata::{MemberDigest, MemberMetadata, MemberState};
 use crate::memory::Headroom;
 use crate::ownership::quorum::Names;
 use crate::ownership::view::{Member, NameHash, View};
-use crate::protocol::contact::Target;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
 use crate::protocol::link::PROTOCOL_OF_REPLICA_SETS;
+use crate::protocol::reachability::DialTarget;
 
 /// A live node of this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,48 +19,48 @@ pub struct LiveMember {
     /// The address at which peers reach it.
     pub address: SocketAddr,
     /// The facts that it gossips of itself.
-    pub facts: MemberFacts,
+    pub metadata: MemberMetadata,
 }
 
 impl LiveMember {
     /// The member in the form that views hold.
-    pub fn member(&self) -> Member {
-        Member { id: self.id.clone(), weight: self.facts.weight }
+    pub fn to_view_member(&self) -> Member {
+        Member { id: self.id.clone(), weight: self.metadata.weight }
     }
 
     /// Whether its version keeps values without a history and a replica set.
-    pub fn is_older(&self) -> bool {
-        self.facts.protocol < u32::from(PROTOCOL_OF_REPLICA_SETS)
+    pub fn is_older_version(&self) -> bool {
+        self.metadata.protocol < u32::from(PROTOCOL_OF_REPLICA_SETS)
     }
 
     /// Whether it doesn't join any more.
-    pub fn is_settled(&self) -> bool {
-        self.facts.state > MemberState::Joining
+    pub fn has_joined(&self) -> bool {
+        self.metadata.state > MemberState::Joining
     }
 }
 
 /// The census of these members.
-pub(super) fn census(members: &[Arc<LiveMember>]) -> Census {
-    let settled = members.iter().filter(|member| member.is_settled());
-    Census::of(settled.map(|member| NameHash::of(&member.id.name)))
+pub(super) fn member_digest(members: &[Arc<LiveMember>]) -> MemberDigest {
+    let joined = members.iter().filter(|member| member.has_joined());
+    MemberDigest::of(joined.map(|member| NameHash::of(&member.id.name)))
 }
 
 /// The members that a node knows, to be compared with those that another one knows.
-pub(super) struct Acquaintance {
+pub(super) struct KnownMembers {
     names: BTreeSet<NameHash>,
-    census: Census,
+    member_digest: MemberDigest,
 }
 
-impl Acquaintance {
-    pub(super) fn with(members: &[Arc<LiveMember>]) -> Self {
+impl KnownMembers {
+    pub(super) fn new(members: &[Arc<LiveMember>]) -> Self {
         let names = members.iter().map(|member| NameHash::of(&member.id.name)).collect();
-        Self { names, census: census(members) }
+        Self { names, member_digest: member_digest(members) }
     }
 
     /// Whether this member counts a further one, or is linked with it.
     pub(super) fn is_exceeded_by(&self, member: &LiveMember) -> bool {
-        member.facts.census.is_some_and(|theirs| theirs.exceeds(self.census))
-            || member.facts.links.iter().any(|link| !self.names.contains(link))
+        member.metadata.member_digest.is_some_and(|theirs| theirs.exceeds(self.member_digest))
+            || member.metadata.links.iter().any(|link| !self.names.contains(link))
     }
 }
 
@@ -74,31 +74,31 @@ pub struct Snapshot {
     /// The members that count for the placement.
     pub view: View,
     /// Whether `partition` lets this node serve. It is false in a smaller part of a cluster that was cut apart.
-    pub majority: bool,
+    pub has_majority: bool,
     /// With `partition = "majority"`, the stable memberships that this node counts.
-    pub memberships: Option<BTreeSet<Names>>,
+    pub stable_memberships: Option<BTreeSet<Names>>,
     /// With `partition = "majority"`, the seeds that aren't in the view.
     pub missing_seeds: Vec<String>,
     /// The addresses to link with: those of the other live members, of seeds, and of members lost of late.
-    pub targets: Vec<Target>,
+    pub dial_targets: Vec<DialTarget>,
     /// For each live member without a direct link: the linked peers that can relay to it, the best
     /// ones first.
     pub relays: BTreeMap<Incarnation, Vec<Incarnation>>,
     /// The addresses of the configured seeds, without this node's own.
     pub seeds: Vec<SocketAddr>,
     /// The names of seeds that never had an address.
-    pub unanswered: Vec<String>,
+    pub unresolved_seeds: Vec<String>,
     /// Whether there is a seed that isn't this node itself.
-    pub seeded: bool,
+    pub has_seeds: bool,
     /// Whether there is a working link to a peer.
-    pub linked: bool,
+    pub has_link: bool,
     /// Incarnations whose process is known to be gone. For a while, gossip isn't believed if it
     /// calls them live.
     pub dead: Vec<NodeId>,
     /// Whether this node's own ticks came late. Then its picture may be old, and it believes no death.
     pub stalled: bool,
     /// Time between two rounds of gossip: news may be a few of them old.
-    pub round_ms: u64,
+    pub gossip_interval_ms: u64,
     /// Whether gossip runs. If not, the snapshot shows what was seen last, and the node isn't ready.
     pub healthy: bool,
     /// A live process with this node's name that started later. The others believe in that one, and
@@ -134,29 +134,31 @@ impl Snapshot {
 
     /// Whether this node joins and doesn't know all members yet: one that it knows counts or is linked with one that it
     /// doesn't know. Gossip tells a joining node of one member at a time.
-    pub fn is_partial(&self) -> bool {
-        if self.me().is_none_or(|me| me.facts.state != MemberState::Joining) {
+    pub fn is_incomplete(&self) -> bool {
+        if self.me().is_none_or(|me| me.metadata.state != MemberState::Joining) {
             return false;
         }
-        let known = Acquaintance::with(&self.members);
+        let known = KnownMembers::new(&self.members);
         self.members.iter().any(|member| known.is_exceeded_by(member))
     }
 
     /// How many nodes are to hold each slot: the least number that a live member is set to. Joining members don't
     /// count unless there are no others: they own nothing yet, and may never get in. Leaving ones still own slots.
-    pub fn copies(&self) -> u8 {
-        let least = |joins: bool| {
-            let members = self.members.iter().map(|member| &member.facts);
-            let members = members.filter(|facts| (facts.state <= MemberState::Joining) == joins);
-            members.map(|facts| facts.copies).min()
+    pub fn replication_factor(&self) -> u8 {
+        let smallest = |is_joining: bool| {
+            let members = self.members.iter().map(|member| &member.metadata);
+            let members =
+                members.filter(|metadata| (metadata.state <= MemberState::Joining) == is_joining);
+            members.map(|metadata| metadata.copies).min()
         };
-        least(false).or_else(|| least(true)).unwrap_or(1)
+        smallest(false).or_else(|| smallest(true)).unwrap_or(1)
     }
 
     /// The members that have little or no memory for more data.
-    pub fn rooms(&self) -> BTreeMap<Incarnation, Headroom> {
-        let rooms = self.members.iter().map(|member| (member.id.incarnation, member.facts.room));
-        rooms.filter(|(_, room)| *room != Headroom::Enough).collect()
+    pub fn headrooms(&self) -> BTreeMap<Incarnation, Headroom> {
+        let headrooms =
+            self.members.iter().map(|member| (member.id.incarnation, member.metadata.headroom));
+        headrooms.filter(|(_, headroom)| *headroom != Headroom::Enough).collect()
     }
 
     /// The names of the leaving members.
@@ -166,6 +168,6 @@ impl Snapshot {
 
     fn in_state(&self, state: MemberState) -> impl Iterator<Item = &LiveMember> {
         let members = self.members.iter().map(AsRef::as_ref);
-        members.filter(move |member: &&LiveMember| member.facts.state == state)
+        members.filter(move |member: &&LiveMember| member.metadata.state == state)
     }
 }

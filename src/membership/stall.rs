@@ -6,52 +6,57 @@ use crate::protocol::time::Millis;
 /// How often the guard expects to be asked, in milliseconds.
 pub const TICK_MS: u64 = 50;
 /// A tick that is later than this is a stall; schedulers under load stay well below.
-pub const LATE_MS: u64 = 150;
+pub const STALL_THRESHOLD_MS: u64 = 150;
 /// Longest doubt after one stall, beside the gossip rounds below.
-pub const DOUBT_MS_MAX: u64 = 2_000;
+pub const GRACE_MS_MAX: u64 = 2_000;
 /// Gossip rounds until this node has heard from all others again.
-const ROUNDS: u64 = 3;
+const GRACE_ROUNDS: u64 = 3;
 
 /// Finds out whether this process was stalled, from the times at which it is asked.
 #[derive(Clone, Debug)]
-pub struct StallGuard {
+pub struct StallDetector {
     gossip_interval_ms: u64,
-    last: Option<Millis>,
+    last_tick: Option<Millis>,
     stalled_until: Millis,
-    deaf_until: Millis,
+    outage_grace_until: Millis,
 }
 
-impl StallGuard {
+impl StallDetector {
     /// A guard of a process that hasn't stalled yet.
     pub fn new(gossip_interval_ms: u64) -> Self {
-        Self { gossip_interval_ms, last: None, stalled_until: Millis(0), deaf_until: Millis(0) }
+        Self {
+            gossip_interval_ms,
+            last_tick: None,
+            stalled_until: Millis(0),
+            outage_grace_until: Millis(0),
+        }
     }
 
     /// Whether this process is stalled, or was stalled so recently that it can't judge the others
     /// yet. Must be asked at least every [`TICK_MS`].
     pub fn observe(&mut self, now: Millis) -> bool {
-        let late = self.last.map_or(0, |last| now.since(last).saturating_sub(TICK_MS));
-        self.last = Some(now);
-        if late > self.gossip_interval_ms.max(LATE_MS) {
-            self.doubt(now, late);
-        } else if late > LATE_MS {
+        let delay_ms = self.last_tick.map_or(0, |last| now.since(last).saturating_sub(TICK_MS));
+        self.last_tick = Some(now);
+        if delay_ms > self.gossip_interval_ms.max(STALL_THRESHOLD_MS) {
+            self.record_outage(now, delay_ms);
+        } else if delay_ms > STALL_THRESHOLD_MS {
             // It missed no whole round, so the others don't seem silent to it.
-            self.stalled_until = self.stalled_until.max(now + late);
+            self.stalled_until = self.stalled_until.max(now + delay_ms);
         }
-        now < self.stalled_until && !without(Rule::SelfDoubt)
+        now < self.stalled_until && !without(Rule::DetectOwnStall)
     }
 
     /// The end of its doubt after a stall that was longer than a round of gossip. A shorter stall makes no node seem
     /// silent.
-    pub fn deaf_until(&self) -> Millis {
-        self.deaf_until
+    pub fn outage_grace_until(&self) -> Millis {
+        self.outage_grace_until
     }
 
-    /// Notes that this process heard nothing for the last `deaf_ms`.
-    pub fn doubt(&mut self, now: Millis, deaf_ms: u64) {
-        let doubt = deaf_ms.min(DOUBT_MS_MAX) + ROUNDS * self.gossip_interval_ms;
-        self.deaf_until = self.deaf_until.max(now + doubt);
-        self.stalled_until = self.stalled_until.max(self.deaf_until);
+    /// Notes that this process heard nothing for the last `outage_ms`.
+    pub fn record_outage(&mut self, now: Millis, outage_ms: u64) {
+        let grace_ms = outage_ms.min(GRACE_MS_MAX) + GRACE_ROUNDS * self.gossip_interval_ms;
+        self.outage_grace_until = self.outage_grace_until.max(now + grace_ms);
+        self.stalled_until = self.stalled_until.max(self.outage_grace_until);
     }
 }
 
@@ -60,53 +65,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_in_time_are_no_stall() {
-        let mut guard = StallGuard::new(100);
-        let late_but_not_too_late = TICK_MS + LATE_MS;
+    fn punctual_ticks_are_not_a_stall() {
+        let mut detector = StallDetector::new(100);
+        let late_but_not_too_late = TICK_MS + STALL_THRESHOLD_MS;
         for tick in 0..100 {
-            assert!(!guard.observe(Millis(tick * late_but_not_too_late)));
+            assert!(!detector.observe(Millis(tick * late_but_not_too_late)));
         }
     }
 
     #[test]
-    fn a_late_tick_is_doubted_for_its_lateness_and_three_rounds() {
-        let mut guard = StallGuard::new(100);
-        guard.observe(Millis(1_000));
-        assert!(guard.observe(Millis(1_750)), "700 ms late");
+    fn the_grace_period_is_the_tick_delay_plus_three_rounds() {
+        let mut detector = StallDetector::new(100);
+        detector.observe(Millis(1_000));
+        assert!(detector.observe(Millis(1_750)), "700 ms late");
         let mut now = Millis(1_750);
-        while guard.observe(now + TICK_MS) {
+        while detector.observe(now + TICK_MS) {
             now = now + TICK_MS;
         }
         assert_eq!(now + TICK_MS, Millis(1_750 + 700 + 300));
     }
 
     #[test]
-    fn with_rare_gossip_a_short_stall_is_doubted_for_its_lateness_alone() {
-        let mut guard = StallGuard::new(5_000);
-        guard.observe(Millis(1_000));
-        assert!(guard.observe(Millis(1_350)), "300 ms late");
-        assert!(guard.observe(Millis(1_500)));
-        assert!(!guard.observe(Millis(1_650)));
-        assert_eq!(guard.deaf_until(), Millis(0), "the node has gone on serving");
-        assert!(guard.observe(Millis(8_000)), "more than a round late");
-        for late in 1..=(DOUBT_MS_MAX + 3 * 5_000) / TICK_MS {
-            let over = late * TICK_MS == DOUBT_MS_MAX + 3 * 5_000;
-            assert_eq!(guard.observe(Millis(8_000 + late * TICK_MS)), !over);
+    fn the_grace_period_of_a_stall_shorter_than_a_round_is_only_the_tick_delay() {
+        let mut detector = StallDetector::new(5_000);
+        detector.observe(Millis(1_000));
+        assert!(detector.observe(Millis(1_350)), "300 ms late");
+        assert!(detector.observe(Millis(1_500)));
+        assert!(!detector.observe(Millis(1_650)));
+        assert_eq!(detector.outage_grace_until(), Millis(0), "the node has gone on serving");
+        assert!(detector.observe(Millis(8_000)), "more than a round late");
+        for tick in 1..=(GRACE_MS_MAX + 3 * 5_000) / TICK_MS {
+            let is_over = tick * TICK_MS == GRACE_MS_MAX + 3 * 5_000;
+            assert_eq!(detector.observe(Millis(8_000 + tick * TICK_MS)), !is_over);
         }
     }
 
     #[test]
-    fn a_long_stall_is_not_doubted_for_ever() {
-        let mut guard = StallGuard::new(100);
-        guard.observe(Millis(0));
+    fn the_grace_period_of_a_long_stall_is_capped() {
+        let mut detector = StallDetector::new(100);
+        detector.observe(Millis(0));
         let resumed = Millis(3_600_000);
-        assert!(guard.observe(resumed));
-        let over = resumed + DOUBT_MS_MAX + 300;
+        assert!(detector.observe(resumed));
+        let grace_end = resumed + GRACE_MS_MAX + 300;
         let mut now = resumed;
-        while now + TICK_MS < over {
+        while now + TICK_MS < grace_end {
             now = now + TICK_MS;
-            assert!(guard.observe(now));
+            assert!(detector.observe(now));
         }
-        assert!(!guard.observe(over));
+        assert!(!detector.observe(grace_end));
     }
 }

@@ -4,34 +4,34 @@
 //! gossips which nodes it waits for; the majority decides, so that all have the same view. Pure.
 use std::collections::BTreeMap;
 
-use crate::ownership::view::{Awaited, Candidate, View};
+use crate::ownership::view::{Candidate, IncarnationHash, View};
 use crate::protocol::ids::Incarnation;
 use crate::protocol::time::Millis;
 
 /// How long an incarnation that left must be eligible before it comes back.
-pub const RETURN_AFTER_MS: u64 = 2_000;
+pub const REENTRY_DELAY_MS: u64 = 2_000;
 /// The longest wait; it doubles up to this.
-pub const RETURN_AFTER_MS_MAX: u64 = 60_000;
+pub const REENTRY_DELAY_MS_MAX: u64 = 60_000;
 /// A node that leaves again so soon after it came back waits twice as long.
-pub const FLAP_WITHIN_MS: u64 = 60_000;
+pub const FLAP_WINDOW_MS: u64 = 60_000;
 /// How long an incarnation outside the view is remembered; longer than any wait.
-const FORGET_AFTER_MS: u64 = 2 * RETURN_AFTER_MS_MAX;
+const FORGET_AFTER_MS: u64 = 2 * REENTRY_DELAY_MS_MAX;
 
 /// The place of an incarnation, inside or outside the view.
 #[derive(Clone, Debug)]
-enum Standing {
+enum ViewStatus {
     Inside {
         /// When it came back; `None` if it never left.
-        back_at: Option<Millis>,
+        reentered_at: Option<Millis>,
         /// How long it had to wait before that.
-        waited_ms: u64,
+        last_delay_ms: u64,
         /// Whether it has qualified since it entered. If not, it is inside only because no node
         /// qualified while links were still being made. Then dropping out is no flap.
         qualified: bool,
     },
     Outside {
         left_at: Millis,
-        wait_ms: u64,
+        delay_ms: u64,
         eligible_since: Option<Millis>,
     },
 }
@@ -40,7 +40,7 @@ enum Standing {
 #[derive(Clone, Debug)]
 pub struct ViewTracker {
     me: Incarnation,
-    standings: BTreeMap<Incarnation, Standing>,
+    statuses: BTreeMap<Incarnation, ViewStatus>,
     /// The last result. It changes rarely.
     last: Option<Eligibility>,
 }
@@ -55,24 +55,25 @@ struct Eligibility {
 impl ViewTracker {
     /// The tracker of a node that has seen no members yet.
     pub fn new(me: Incarnation) -> Self {
-        Self { me, standings: BTreeMap::new(), last: None }
+        Self { me, statuses: BTreeMap::new(), last: None }
     }
 
     /// The nodes that this node waits for, sorted, to be gossiped: they left the view and haven't
     /// been eligible for long enough since. They may be live or not.
-    pub fn awaits(&self) -> Vec<Awaited> {
-        let outside = self.standings.iter().filter(|(node, standing)| {
-            matches!(standing, Standing::Outside { .. }) && **node != self.me
+    pub fn distrusted(&self) -> Vec<IncarnationHash> {
+        let outside = self.statuses.iter().filter(|(node, status)| {
+            matches!(status, ViewStatus::Outside { .. }) && **node != self.me
         });
-        let mut awaits: Vec<Awaited> = outside.map(|(node, _)| Awaited::of(*node)).collect();
-        awaits.sort_unstable();
-        awaits
+        let mut distrusted: Vec<IncarnationHash> =
+            outside.map(|(node, _)| IncarnationHash::of(*node)).collect();
+        distrusted.sort_unstable();
+        distrusted
     }
 
     /// The view at this moment. The candidates are the live `up` members, with their links and the
     /// nodes that they wait for.
     pub fn observe(&mut self, now: Millis, candidates: Vec<Candidate>) -> View {
-        let seen = match self.last.take() {
+        let eligibility = match self.last.take() {
             Some(last) if last.candidates == candidates => last,
             _ => {
                 let qualified = View::qualified(&candidates);
@@ -83,39 +84,41 @@ impl ViewTracker {
                 Eligibility { qualified, eligible, candidates }
             }
         };
-        self.dismiss(now, &seen.eligible);
-        for member in seen.eligible.members() {
-            self.admit(now, member.id.incarnation, &seen.qualified);
+        self.remove_ineligible(now, &eligibility.eligible);
+        for member in eligibility.eligible.members() {
+            self.admit(now, member.id.incarnation, &eligibility.qualified);
         }
-        let awaits = self.awaits();
-        let mut view = seen.eligible.agreed(&seen.candidates, (self.me, &awaits));
-        if view.is_empty() && !seen.eligible.is_empty() {
+        let distrusted = self.distrusted();
+        let mut view = eligibility
+            .eligible
+            .without_distrusted(&eligibility.candidates, (self.me, &distrusted));
+        if view.is_empty() && !eligibility.eligible.is_empty() {
             // The majority waits for each of them. An empty view would help nobody, so all enter.
-            view = seen.eligible.clone();
+            view = eligibility.eligible.clone();
             for member in view.members() {
-                self.enter(now, member.id.incarnation, &seen.qualified);
+                self.enter(now, member.id.incarnation, &eligibility.qualified);
             }
         }
-        self.last = Some(seen);
+        self.last = Some(eligibility);
         view
     }
 
     /// Takes every node that isn't eligible out at once.
-    fn dismiss(&mut self, now: Millis, eligible: &View) {
-        self.standings.retain(|&node, standing| {
+    fn remove_ineligible(&mut self, now: Millis, eligible: &View) {
+        self.statuses.retain(|&node, status| {
             if eligible.contains(node) {
                 return true;
             }
-            match standing {
-                Standing::Inside { qualified: false, back_at: None, .. } => false,
-                Standing::Inside { back_at, waited_ms, .. } => {
-                    let flaps = back_at.is_some_and(|at| now.since(at) < FLAP_WITHIN_MS);
-                    let doubled = (2 * *waited_ms).min(RETURN_AFTER_MS_MAX);
-                    let wait_ms = if flaps { doubled } else { RETURN_AFTER_MS };
-                    *standing = Standing::Outside { left_at: now, wait_ms, eligible_since: None };
+            match status {
+                ViewStatus::Inside { qualified: false, reentered_at: None, .. } => false,
+                ViewStatus::Inside { reentered_at, last_delay_ms, .. } => {
+                    let is_flapping = reentered_at.is_some_and(|at| now.since(at) < FLAP_WINDOW_MS);
+                    let doubled = (2 * *last_delay_ms).min(REENTRY_DELAY_MS_MAX);
+                    let delay_ms = if is_flapping { doubled } else { REENTRY_DELAY_MS };
+                    *status = ViewStatus::Outside { left_at: now, delay_ms, eligible_since: None };
                     true
                 }
-                Standing::Outside { left_at, eligible_since, .. } => {
+                ViewStatus::Outside { left_at, eligible_since, .. } => {
                     *eligible_since = None;
                     now.since(*left_at) < FORGET_AFTER_MS
                 }
@@ -124,12 +127,14 @@ impl ViewTracker {
     }
 
     fn admit(&mut self, now: Millis, node: Incarnation, qualified: &View) {
-        match self.standings.get_mut(&node) {
+        match self.statuses.get_mut(&node) {
             None => self.enter(now, node, qualified),
-            Some(Standing::Inside { qualified: once, .. }) => *once |= qualified.contains(node),
-            Some(Standing::Outside { wait_ms, eligible_since, .. }) => {
+            Some(ViewStatus::Inside { qualified: was_qualified, .. }) => {
+                *was_qualified |= qualified.contains(node)
+            }
+            Some(ViewStatus::Outside { delay_ms, eligible_since, .. }) => {
                 let since = *eligible_since.get_or_insert(now);
-                if now.since(since) >= *wait_ms {
+                if now.since(since) >= *delay_ms {
                     self.enter(now, node, qualified);
                 }
             }
@@ -137,12 +142,12 @@ impl ViewTracker {
     }
 
     fn enter(&mut self, now: Millis, node: Incarnation, qualified: &View) {
-        let (back_at, waited_ms) = match self.standings.get(&node) {
-            Some(Standing::Outside { wait_ms, .. }) => (Some(now), *wait_ms),
+        let (reentered_at, last_delay_ms) = match self.statuses.get(&node) {
+            Some(ViewStatus::Outside { delay_ms, .. }) => (Some(now), *delay_ms),
             _ => (None, 0),
         };
         let qualified = qualified.contains(node);
-        self.standings.insert(node, Standing::Inside { back_at, waited_ms, qualified });
+        self.statuses.insert(node, ViewStatus::Inside { reentered_at, last_delay_ms, qualified });
     }
 }
 
@@ -154,12 +159,12 @@ mod tests {
 
     /// The tracker of node `a`. The name of each node is one letter, and all are linked with each
     /// other. All nodes in the view see what `a` sees.
-    struct Track {
+    struct Fixture {
         tracker: ViewTracker,
         now: Millis,
     }
 
-    impl Default for Track {
+    impl Default for Fixture {
         fn default() -> Self {
             Self { tracker: ViewTracker::new(node('a')), now: Millis(0) }
         }
@@ -169,49 +174,49 @@ mod tests {
         Incarnation(name as u128)
     }
 
-    fn candidate(name: char, linked: &str, awaits: &[Awaited]) -> Candidate {
+    fn candidate(name: char, linked: &str, distrusted: &[IncarnationHash]) -> Candidate {
         let hash = |name: char| NameHash::of(&name.to_string().parse().unwrap());
         let mut links: Vec<NameHash> = linked.chars().map(hash).collect();
         links.sort();
-        let member = live_member(&name.to_string(), name as u128).member();
-        Candidate { member, links: Links::With(links), awaits: awaits.to_vec() }
+        let member = live_member(&name.to_string(), name as u128).to_view_member();
+        Candidate { member, links: Links::Only(links), distrusted: distrusted.to_vec() }
     }
 
     fn names(view: &View) -> String {
         view.members().iter().map(|m| m.id.name.as_str()).collect()
     }
 
-    impl Track {
-        fn sees(&mut self, nodes: &str) -> String {
-            self.sees_linked(nodes, nodes)
+    impl Fixture {
+        fn observe(&mut self, nodes: &str) -> String {
+            self.observe_linked(nodes, nodes)
         }
 
         /// Sees nodes of which only some have links.
-        fn sees_linked(&mut self, nodes: &str, linked: &str) -> String {
+        fn observe_linked(&mut self, nodes: &str, linked: &str) -> String {
             let links = |name: char| if linked.contains(name) { linked } else { "" };
-            let awaits = self.tracker.awaits();
-            let away = |name: char| awaits.contains(&Awaited::of(node(name)));
-            let said = |name: char| if away(name) { &[][..] } else { &awaits };
-            let candidates = nodes.chars().map(|name| candidate(name, links(name), said(name)));
+            let distrusted = self.tracker.distrusted();
+            let is_distrusted = |name: char| distrusted.contains(&IncarnationHash::of(node(name)));
+            let gossiped = |name: char| if is_distrusted(name) { &[][..] } else { &distrusted };
+            let candidates = nodes.chars().map(|name| candidate(name, links(name), gossiped(name)));
             names(&self.tracker.observe(self.now, candidates.collect()))
         }
 
         /// Sees the same nodes for this long, in small steps, and returns the last view.
-        fn sees_for(&mut self, ms: u64, nodes: &str) -> String {
+        fn observe_for(&mut self, ms: u64, nodes: &str) -> String {
             let end = self.now + ms;
             while self.now < end {
                 self.now = (self.now + 50).min(end);
-                self.sees(nodes);
+                self.observe(nodes);
             }
-            self.sees(nodes)
+            self.observe(nodes)
         }
 
         /// How long it takes until all of these are in the view.
-        fn time_to_see(&mut self, nodes: &str) -> u64 {
+        fn time_until_in_view(&mut self, nodes: &str) -> u64 {
             let start = self.now;
-            while self.sees(nodes) != nodes {
+            while self.observe(nodes) != nodes {
                 self.now = self.now + 50;
-                assert!(self.now.since(start) <= 10 * RETURN_AFTER_MS_MAX, "never saw {nodes}");
+                assert!(self.now.since(start) <= 10 * REENTRY_DELAY_MS_MAX, "never saw {nodes}");
             }
             self.now.since(start)
         }
@@ -219,26 +224,26 @@ mod tests {
 
     /// Nodes whose names are one letter, each with its own tracker. Their gossip reaches all nodes
     /// of the same part.
-    struct Nodes {
+    struct Cluster {
         trackers: BTreeMap<char, ViewTracker>,
         now: Millis,
     }
 
-    impl Nodes {
+    impl Cluster {
         fn new(names: &str) -> Self {
             let tracker = |name| (name, ViewTracker::new(node(name)));
             Self { trackers: names.chars().map(tracker).collect(), now: Millis(0) }
         }
 
         /// Each node sees its own part, with what was gossiped before. Returns the views of all.
-        fn see(&mut self, parts: &[&str]) -> Vec<String> {
-            let awaits: BTreeMap<char, Vec<Awaited>> =
-                self.trackers.iter().map(|(name, tracker)| (*name, tracker.awaits())).collect();
+        fn observe(&mut self, sides: &[&str]) -> Vec<String> {
+            let distrusted: BTreeMap<char, Vec<IncarnationHash>> =
+                self.trackers.iter().map(|(name, tracker)| (*name, tracker.distrusted())).collect();
             let mut views = Vec::new();
-            for part in parts {
-                for one in part.chars() {
-                    let others = part.chars().map(|name| candidate(name, part, &awaits[&name]));
-                    let tracker = self.trackers.get_mut(&one).expect("one of them");
+            for side in sides {
+                for observer in side.chars() {
+                    let others = side.chars().map(|name| candidate(name, side, &distrusted[&name]));
+                    let tracker = self.trackers.get_mut(&observer).expect("one of them");
                     views.push(names(&tracker.observe(self.now, others.collect())));
                 }
             }
@@ -246,140 +251,145 @@ mod tests {
         }
 
         /// Splits the nodes for a while, and then unites them. Returns the view that all have then.
-        fn apart(&mut self, parts: &[&str]) -> String {
+        fn partition_and_heal(&mut self, sides: &[&str]) -> String {
             assert_eq!(
-                self.see(parts),
-                parts.iter().flat_map(|part| part.chars().map(|_| *part)).collect::<Vec<_>>()
+                self.observe(sides),
+                sides.iter().flat_map(|side| side.chars().map(|_| *side)).collect::<Vec<_>>()
             );
             self.now = self.now + 3_000;
-            self.see(parts);
-            self.together()
+            self.observe(sides);
+            self.converged_view()
         }
 
         /// The view that all have once each has heard what the others gossip.
-        fn together(&mut self) -> String {
+        fn converged_view(&mut self) -> String {
             let all: String = self.trackers.keys().collect();
-            self.see(&[&all]);
-            let views = self.see(&[&all]);
+            self.observe(&[&all]);
+            let views = self.observe(&[&all]);
             assert!(views.windows(2).all(|pair| pair[0] == pair[1]), "{views:?}");
             views[0].clone()
         }
 
         /// How long it takes until all nodes see all; at each step they have the same view.
-        fn time_to_be_whole(&mut self) -> u64 {
+        fn time_until_full_view(&mut self) -> u64 {
             let (start, all) = (self.now, self.trackers.keys().collect::<String>());
-            while self.together() != all {
+            while self.converged_view() != all {
                 self.now = self.now + 50;
-                assert!(self.now.since(start) <= 10 * RETURN_AFTER_MS_MAX, "never saw {all}");
+                assert!(self.now.since(start) <= 10 * REENTRY_DELAY_MS_MAX, "never saw {all}");
             }
             self.now.since(start)
         }
     }
 
     #[test]
-    fn after_a_split_all_see_the_greater_part_and_then_all_at_once() {
-        let mut nodes = Nodes::new("abcde");
-        assert_eq!(nodes.together(), "abcde");
-        for wait in [2_000, 4_000, 8_000] {
-            assert_eq!(nodes.apart(&["ab", "cde"]), "cde");
-            assert_eq!(nodes.time_to_be_whole(), wait);
+    fn after_a_partition_all_adopt_the_majority_view_and_then_the_full_view_together() {
+        let mut nodes = Cluster::new("abcde");
+        assert_eq!(nodes.converged_view(), "abcde");
+        for delay_ms in [2_000, 4_000, 8_000] {
+            assert_eq!(nodes.partition_and_heal(&["ab", "cde"]), "cde");
+            assert_eq!(nodes.time_until_full_view(), delay_ms);
         }
     }
 
     #[test]
-    fn who_knows_of_no_split_sees_what_the_others_see() {
-        let mut nodes = Nodes::new("abcde");
-        nodes.together();
-        assert_eq!(nodes.apart(&["a", "bcde"]), "bcde");
+    fn a_node_that_joins_after_a_partition_has_the_same_view_as_the_others() {
+        let mut nodes = Cluster::new("abcde");
+        nodes.converged_view();
+        assert_eq!(nodes.partition_and_heal(&["a", "bcde"]), "bcde");
         nodes.trackers.insert('f', ViewTracker::new(node('f')));
-        assert_eq!(nodes.together(), "bcdef");
+        assert_eq!(nodes.converged_view(), "bcdef");
     }
 
     #[test]
-    fn of_parts_none_of_which_is_the_greater_one_nobody_is_left_out() {
-        for parts in [&["a", "b"][..], &["ab", "cd"], &["a", "b", "c"], &["ab", "cd", "e"]] {
-            let all = parts.concat();
-            let mut nodes = Nodes::new(&all);
-            nodes.together();
-            assert_eq!(nodes.apart(parts), all);
+    fn after_a_partition_without_a_majority_no_node_is_excluded() {
+        for sides in [&["a", "b"][..], &["ab", "cd"], &["a", "b", "c"], &["ab", "cd", "e"]] {
+            let all = sides.concat();
+            let mut nodes = Cluster::new(&all);
+            nodes.converged_view();
+            assert_eq!(nodes.partition_and_heal(sides), all);
         }
     }
 
     #[test]
-    fn whom_one_alone_lost_sight_of_is_back_at_once() {
-        let mut nodes = Nodes::new("abcd");
-        nodes.together();
-        let alone = ["a", "b", "c"].map(|name| candidate(name.chars().next().unwrap(), "abc", &[]));
+    fn a_node_that_only_one_peer_lost_reenters_immediately() {
+        let mut nodes = Cluster::new("abcd");
+        nodes.converged_view();
+        let without_d =
+            ["a", "b", "c"].map(|name| candidate(name.chars().next().unwrap(), "abc", &[]));
         let tracker = nodes.trackers.get_mut(&'a').expect("one of them");
-        assert_eq!(names(&tracker.observe(Millis(0), alone.to_vec())), "abc");
-        assert_eq!(nodes.together(), "abcd");
+        assert_eq!(names(&tracker.observe(Millis(0), without_d.to_vec())), "abc");
+        assert_eq!(nodes.converged_view(), "abcd");
     }
 
     #[test]
-    fn first_entries_are_immediate_and_so_is_leaving() {
-        let mut track = Track::default();
-        assert_eq!(track.sees("a"), "a");
-        assert_eq!(track.sees("abc"), "abc");
-        assert_eq!(track.sees("ab"), "ab");
+    fn new_nodes_enter_and_ineligible_nodes_leave_immediately() {
+        let mut fixture = Fixture::default();
+        assert_eq!(fixture.observe("a"), "a");
+        assert_eq!(fixture.observe("abc"), "abc");
+        assert_eq!(fixture.observe("ab"), "ab");
     }
 
     #[test]
-    fn who_left_comes_back_after_two_stable_seconds() {
-        let mut track = Track::default();
-        track.sees("abc");
-        track.sees("ab");
-        assert_eq!(track.sees_for(RETURN_AFTER_MS - 50, "abc"), "ab");
-        track.sees("ab");
-        assert_eq!(track.time_to_see("abc"), RETURN_AFTER_MS, "stability begins anew");
+    fn a_node_that_left_reenters_after_two_stable_seconds() {
+        let mut fixture = Fixture::default();
+        fixture.observe("abc");
+        fixture.observe("ab");
+        assert_eq!(fixture.observe_for(REENTRY_DELAY_MS - 50, "abc"), "ab");
+        fixture.observe("ab");
+        assert_eq!(fixture.time_until_in_view("abc"), REENTRY_DELAY_MS, "stability begins anew");
     }
 
     #[test]
-    fn flapping_doubles_the_wait_up_to_a_minute() {
-        let mut track = Track::default();
-        track.sees("abc");
-        for wait in [2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000] {
-            track.sees_for(500, "ab");
-            assert_eq!(track.time_to_see("abc"), wait);
-            track.sees_for(500, "abc");
+    fn flapping_doubles_the_delay_up_to_a_minute() {
+        let mut fixture = Fixture::default();
+        fixture.observe("abc");
+        for delay_ms in [2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000] {
+            fixture.observe_for(500, "ab");
+            assert_eq!(fixture.time_until_in_view("abc"), delay_ms);
+            fixture.observe_for(500, "abc");
         }
-        track.sees_for(FLAP_WITHIN_MS, "abc");
-        track.sees("ab");
-        assert_eq!(track.time_to_see("abc"), RETURN_AFTER_MS, "a quiet minute is forgiven");
+        fixture.observe_for(FLAP_WINDOW_MS, "abc");
+        fixture.observe("ab");
+        assert_eq!(
+            fixture.time_until_in_view("abc"),
+            REENTRY_DELAY_MS,
+            "a quiet minute is forgiven"
+        );
     }
 
     #[test]
-    fn a_new_incarnation_enters_at_once() {
-        let mut track = Track::default();
-        track.sees("ab");
-        track.sees("a");
+    fn a_new_incarnation_enters_immediately() {
+        let mut fixture = Fixture::default();
+        fixture.observe("ab");
+        fixture.observe("a");
         let mut candidates = vec![candidate('a', "ab", &[]), candidate('b', "ab", &[])];
         candidates[1].member.id.incarnation = Incarnation(999);
-        let view = track.tracker.observe(track.now, candidates);
+        let view = fixture.tracker.observe(fixture.now, candidates);
         assert!(view.contains(Incarnation(999)));
     }
 
     #[test]
-    fn a_node_cut_from_most_leaves_and_waits_to_return() {
-        let mut track = Track::default();
-        track.sees("abcd");
-        assert_eq!(track.sees_linked("abcd", "abc"), "abc");
-        assert_eq!(track.time_to_see("abcd"), RETURN_AFTER_MS);
+    fn a_node_unlinked_from_most_peers_leaves_and_reenters_after_the_delay() {
+        let mut fixture = Fixture::default();
+        fixture.observe("abcd");
+        assert_eq!(fixture.observe_linked("abcd", "abc"), "abc");
+        assert_eq!(fixture.time_until_in_view("abcd"), REENTRY_DELAY_MS);
     }
 
     #[test]
-    fn waiting_for_links_at_the_start_is_no_flap() {
-        let mut track = Track::default();
-        assert_eq!(track.sees_linked("abc", ""), "abc", "nobody qualifies yet");
-        assert_eq!(track.sees_linked("abc", "ab"), "ab");
-        assert_eq!(track.sees("abc"), "abc");
+    fn waiting_for_links_at_startup_is_not_a_flap() {
+        let mut fixture = Fixture::default();
+        assert_eq!(fixture.observe_linked("abc", ""), "abc", "nobody qualifies yet");
+        assert_eq!(fixture.observe_linked("abc", "ab"), "ab");
+        assert_eq!(fixture.observe("abc"), "abc");
     }
 
     #[test]
     fn old_incarnations_are_forgotten() {
-        let mut track = Track::default();
-        track.sees("ab");
-        track.sees_for(FORGET_AFTER_MS + 100, "a");
-        assert_eq!(track.tracker.standings.len(), 1);
-        assert_eq!(track.tracker.awaits(), []);
+        let mut fixture = Fixture::default();
+        fixture.observe("ab");
+        fixture.observe_for(FORGET_AFTER_MS + 100, "a");
+        assert_eq!(fixture.tracker.statuses.len(), 1);
+        assert_eq!(fixture.tracker.distrusted(), []);
     }
 }

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 /// Bytes that the process can have.
 pub(super) fn available() -> u64 {
     let machine = of_machine();
-    let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    of_cgroups(Path::new("/sys/fs/cgroup"), &own).map_or(machine, |limit| limit.min(machine))
+    let own_cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    of_cgroups(Path::new("/sys/fs/cgroup"), &own_cgroups)
+        .map_or(machine, |limit| limit.min(machine))
 }
 
 #[cfg(target_os = "linux")]
@@ -19,20 +20,20 @@ fn of_machine() -> u64 {
 /// macOS tells it only to C, and to its own program. If that fails, a small machine is assumed.
 #[cfg(not(target_os = "linux"))]
 fn of_machine() -> u64 {
-    const SMALL: u64 = 4 << 30;
-    let told = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output();
-    let told = told.ok().and_then(|told| String::from_utf8(told.stdout).ok());
-    told.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(SMALL)
+    const UNFRAGMENTED_BYTES: u64 = 4 << 30;
+    let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output();
+    let output = output.ok().and_then(|output| String::from_utf8(output.stdout).ok());
+    output.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(UNFRAGMENTED_BYTES)
 }
 
 /// The lowest limit of the cgroups that `own` names, and of those above them. `own` is in the
 /// format of `/proc/self/cgroup`. If a container mounts only its own cgroup, the named folder is
 /// missing, and the limit is at the top.
-fn of_cgroups(root: &Path, own: &str) -> Option<u64> {
-    let limits = own.lines().filter_map(|line| {
+fn of_cgroups(root: &Path, own_cgroups: &str) -> Option<u64> {
+    let limits = own_cgroups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?.trim_start_matches('/'));
-        let (top, files) = match controllers {
+        let (mount, files) = match controllers {
             // Above `memory.high`, the system slows the process down until it hardly runs.
             "" => (root.to_owned(), &["memory.max", "memory.high"][..]),
             _ if controllers.split(',').any(|name| name == "memory") => {
@@ -40,11 +41,11 @@ fn of_cgroups(root: &Path, own: &str) -> Option<u64> {
             }
             _ => return None,
         };
-        let folders = Path::new(path).ancestors();
+        let dirs = Path::new(path).ancestors();
         // "max" stands for no limit. It isn't a number, so it is skipped.
         let limit = |path: PathBuf| fs::read_to_string(path).ok()?.trim().parse().ok();
-        let paths = folders.flat_map(|it| files.iter().map(move |file| it.join(file)));
-        paths.filter_map(|path| limit(top.join(path))).min()
+        let paths = dirs.flat_map(|it| files.iter().map(move |file| it.join(file)));
+        paths.filter_map(|path| limit(mount.join(path))).min()
     });
     limits.min()
 }
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_limit_on_the_way_up_counts() {
+    fn the_smallest_limit_in_the_hierarchy_applies() {
         let root = cgroups(&[
             ("memory.max", "max\n"),
             ("pod/memory.max", "1000\n"),
@@ -75,16 +76,20 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_slows_the_process_down_counts_as_one_that_ends_it() {
+    fn memory_high_counts_like_memory_max() {
         let root = cgroups(&[("app/memory.max", "2000\n"), ("app/memory.high", "1000\n")]);
         assert_eq!(of_cgroups(root.path(), "0::/app\n"), Some(1_000));
     }
 
     #[test]
-    fn the_first_version_of_cgroups_is_read_too() {
+    fn cgroup_v1_is_supported() {
         let root = cgroups(&[("memory/memory.limit_in_bytes", "3000\n")]);
-        let own = "9:name=systemd:/\n4:cpu,memory:/docker/abc\n0::/\n";
-        assert_eq!(of_cgroups(root.path(), own), Some(3_000), "the container sees only its own");
+        let own_cgroups = "9:name=systemd:/\n4:cpu,memory:/docker/abc\n0::/\n";
+        assert_eq!(
+            of_cgroups(root.path(), own_cgroups),
+            Some(3_000),
+            "the container sees only its own"
+        );
         assert_eq!(of_cgroups(root.path(), "1:cpu:/\n"), None);
         assert_eq!(of_cgroups(root.path(), ""), None);
     }

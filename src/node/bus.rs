@@ -5,8 +5,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
-use super::started::Started;
-use super::wiring::Ground;
+use super::task_set::TaskSet;
+use super::wiring::SharedHandles;
 use crate::api::Api;
 use crate::bus::{Bus, BusMembers, BusSpace, SharedNamespace, SharedSpace};
 use crate::delivery::event::ShardId;
@@ -17,47 +17,47 @@ use crate::protocol::peer::{Lane, PeerFrame};
 
 /// The protocols whose processes share `processes.shared_namespace` with clients.
 const SHARED_SPACES: &[SharedSpace] =
-    &[SharedSpace::plain(BusSpace::Redis, "redis"), crate::workerman::SHARED_SPACE];
+    &[SharedSpace::passthrough(BusSpace::Redis, "redis"), crate::workerman::SHARED_SPACE];
 
 /// Shares `processes.shared_namespace`, if it is set, in the name of a shard.
-pub(super) fn share(
-    ground: &Ground,
+pub(super) fn share_namespace(
+    shared: &SharedHandles,
     api: Arc<ArcSwap<Api>>,
     (shard, mailbox): (ShardId, ShardReceiver),
-    tasks: &mut Started,
+    tasks: &mut TaskSet,
 ) {
-    let Some(name) = ground.config.ports.shared_namespace.clone() else { return };
+    let Some(name) = shared.config.ports.shared_namespace.clone() else { return };
     let namespace = SharedNamespace {
         name,
         spaces: SHARED_SPACES,
-        rules: Box::new(move |channel| api.load().channel_rules(channel)),
-        core: ground.core.clone(),
+        channel_options: Box::new(move |channel| api.load().channel_rules(channel)),
+        engine: shared.engine.clone(),
         shard,
         mailbox,
-        wall: ground.clocks.wall,
+        wall_clock: shared.clocks.wall,
     };
-    tasks.part("shared namespace", ground.bus.share(namespace));
+    tasks.spawn_critical("shared namespace", shared.bus.share_namespace(namespace));
 }
 
-pub(super) fn connect(bus: &Bus, peers: &Peers, membership: &Membership, tasks: &mut Started) {
-    tasks.part("members of the bus", follow(bus.clone(), membership.snapshots()));
+pub(super) fn connect(bus: &Bus, peers: &Peers, membership: &Membership, tasks: &mut TaskSet) {
+    tasks.spawn_critical("members of the bus", sync_members(bus.clone(), membership.snapshots()));
     let peers = peers.clone();
     // A letter that doesn't leave is written again, like one that gets lost.
-    let send = move |to, letter| {
-        if let Err(error) = peers.send(&[to], Lane::Data, &PeerFrame::Bus { letter }) {
+    let send = move |to, packet| {
+        if let Err(error) = peers.send(&[to], Lane::Data, &PeerFrame::Bus { packet }) {
             tracing::error!(%error, "frame.not_encoded");
         }
     };
-    tasks.part("letters of the bus", bus.clone().send_letters(send));
+    tasks.spawn_critical("letters of the bus", bus.clone().send_packets(send));
 }
 
-async fn follow(bus: Bus, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
-    let mut told = None;
+async fn sync_members(bus: Bus, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
+    let mut last_sent = None;
     loop {
-        let members = members(&snapshots.borrow_and_update());
-        if told.as_ref() != Some(&members) {
+        let members = bus_members(&snapshots.borrow_and_update());
+        if last_sent.as_ref() != Some(&members) {
             bus.set_members(&members);
-            told = Some(members);
+            last_sent = Some(members);
         }
         if snapshots.changed().await.is_err() {
             return;
@@ -65,11 +65,11 @@ async fn follow(bus: Bus, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
     }
 }
 
-fn members(snapshot: &Snapshot) -> BusMembers {
+fn bus_members(snapshot: &Snapshot) -> BusMembers {
     let others = snapshot.members.iter().filter(|member| member.id != snapshot.me);
-    let has_found_them = snapshot.members.len() > 1 || !snapshot.seeded;
+    let has_found_cluster = snapshot.members.len() > 1 || !snapshot.has_seeds;
     BusMembers {
-        others: others.map(|member| member.id.incarnation).collect(),
-        are_all: has_found_them && !snapshot.is_partial(),
+        peers: others.map(|member| member.id.incarnation).collect(),
+        is_complete: has_found_cluster && !snapshot.is_incomplete(),
     }
 }

@@ -10,7 +10,7 @@ use crate::reading;
 /// Longest certificate file in bytes. The authorities that a system trusts take a quarter of it.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 
-pub(super) fn credentials(config: &Config) -> anyhow::Result<NodeCredentials> {
+pub(super) fn load_credentials(config: &Config) -> anyhow::Result<NodeCredentials> {
     let secret = config.secret.as_ref().context("`secret`: peers need one; see `orbweb secret`")?;
     let previous = config.previous_secret.as_ref();
     let secret = Secret::parse(secret.expose()).context("`secret`")?;
@@ -18,13 +18,13 @@ pub(super) fn credentials(config: &Config) -> anyhow::Result<NodeCredentials> {
         previous_secret: previous
             .map(|secret| Secret::parse(secret.expose()).context("`previous_secret`"))
             .transpose()?,
-        operator: certificates(&config.tls, read)?,
+        operator: read_certificates(&config.tls, read)?,
         ..NodeCredentials::new(secret)
     })
 }
 
 /// Reads the certificate files, each with `read`. `None` if the certificates are derived from the secret.
-pub(super) fn certificates(
+pub(super) fn read_certificates(
     tls: &LinkTls,
     read: fn(&Path) -> anyhow::Result<Vec<u8>>,
 ) -> anyhow::Result<Option<OperatorPem>> {

@@ -12,26 +12,26 @@ use quinn::{AsyncUdpSocket, Runtime};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
-use super::certificates::clients::certificate;
+use super::certificates::clients::load_certificate;
 use super::clock::Clocks;
 use super::open_files;
 use crate::config::Config;
-use crate::data_dir::storage::{Folders, Storage};
+use crate::data_dir::storage::{FsStorage, Storage};
 use crate::gateway::Threads;
 use crate::gateway::socket::tls::{Certificate, TlsListener};
 use crate::linger;
 use crate::membership::seeds::system_resolver;
 use crate::peers::udp;
 use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
-use crate::tasks::Tasks;
+use crate::tasks::Spawner;
 
 mod advertise;
-mod waiting;
+mod dns_wait;
 
-use advertise::{Families, NetworkSite};
+use advertise::{AddressFamilies, AddressSelector};
 
 /// Maximum number of connections that wait to be accepted.
-const BACKLOG: i32 = 4_096;
+const LISTEN_BACKLOG: i32 = 4_096;
 
 /// Everything outside a node that it is started with.
 #[derive(Debug)]
@@ -41,17 +41,17 @@ pub struct Environment<L = TcpListener> {
     /// The socket for server API, metrics and health checks, if `listener` doesn't serve them.
     pub admin: Option<L>,
     /// The address of `listener`.
-    pub bound: SocketAddr,
+    pub local_address: SocketAddr,
     /// The sockets for peers, if there is a mesh.
     pub mesh: Option<MeshSockets>,
     /// How many files all clients together may have open.
-    pub files: usize,
+    pub client_files_max: usize,
     /// The clocks that the node reads.
     pub clocks: Clocks,
     /// The threads that serve clients.
     pub threads: Threads,
     /// Starts the tasks in which the node decides.
-    pub tasks: Tasks,
+    pub tasks: Spawner,
     /// The disks.
     pub storage: Arc<dyn Storage>,
 }
@@ -59,7 +59,7 @@ pub struct Environment<L = TcpListener> {
 /// An environment by the way in which clients connect. It is chosen once, at the start, so that connections without
 /// TLS know nothing of it.
 #[derive(Debug)]
-pub enum Prepared {
+pub enum PreparedEnvironment {
     /// Over TCP.
     Plain(Environment),
     /// Over TLS.
@@ -74,7 +74,7 @@ pub struct MeshSockets {
     /// The runtime that drives `socket`.
     pub runtime: Arc<dyn Runtime>,
     /// The TCP socket for lifelines, at the same address and port number; `None` if it couldn't be bound.
-    pub lifelines: Option<std::net::TcpListener>,
+    pub liveness_listener: Option<std::net::TcpListener>,
     /// The address at which peers reach this node.
     pub advertise: SocketAddr,
     /// The versions of peer frames that this node speaks.
@@ -85,36 +85,56 @@ impl Environment {
     /// Binds the addresses that the configuration names. If the address that peers are told follows from a name
     /// that has none yet, waits until it has; meanwhile the node answers health checks. Must be called on a
     /// Tokio runtime of the kind that [`threads`] needs.
-    pub async fn prepare(config: &Config) -> anyhow::Result<Prepared> {
+    pub async fn prepare(config: &Config) -> anyhow::Result<PreparedEnvironment> {
         let sockets = NodeSockets::bind(config)?;
-        let found = sockets.wait_for_name(config).await;
-        sockets.wait_for_way(config).await?;
+        let resolved = sockets.wait_for_advertised_name(config).await;
+        sockets.wait_for_route(config).await?;
         let certificate = sockets.certificate.clone();
-        let environment = sockets.complete(config, &found)?;
+        let environment = sockets.into_environment(config, &resolved)?;
         Ok(match certificate {
-            Some(certificate) => Prepared::Tls(environment.secured(certificate)),
-            None => Prepared::Plain(environment),
+            Some(certificate) => PreparedEnvironment::Tls(environment.with_tls(certificate)),
+            None => PreparedEnvironment::Plain(environment),
         })
     }
 
     /// Speaks TLS with clients. Operators who have a listener of their own go on without.
-    fn secured(self, certificate: Arc<Certificate>) -> Environment<TlsListener> {
-        let Self { listener, admin, bound, mesh, files, clocks, threads, tasks, storage } = self;
+    fn with_tls(self, certificate: Arc<Certificate>) -> Environment<TlsListener> {
+        let Self {
+            listener,
+            admin,
+            local_address,
+            mesh,
+            client_files_max,
+            clocks,
+            threads,
+            tasks,
+            storage,
+        } = self;
         let listener = TlsListener::new(listener, Some(certificate));
         let admin = admin.map(|tcp| TlsListener::new(tcp, None));
-        Environment { listener, admin, bound, mesh, files, clocks, threads, tasks, storage }
+        Environment {
+            listener,
+            admin,
+            local_address,
+            mesh,
+            client_files_max,
+            clocks,
+            threads,
+            tasks,
+            storage,
+        }
     }
 
     /// Does the same as [`Environment::prepare`] for clients without TLS, but fails if `mesh_advertise` has no
     /// address now.
     pub fn bind(config: &Config) -> anyhow::Result<Self> {
-        let found = config.mesh_advertise.as_ref().map(advertise::look_up).unwrap_or_default();
-        if let Some(name) = config.mesh_advertise.as_ref().filter(|_| found.is_empty()) {
+        let resolved = config.mesh_advertise.as_ref().map(advertise::resolve).unwrap_or_default();
+        if let Some(name) = config.mesh_advertise.as_ref().filter(|_| resolved.is_empty()) {
             anyhow::bail!(
                 "`mesh_advertise`: {name} has no address; peers could not reach this node"
             );
         }
-        NodeSockets::bind(config)?.complete(config, &found)
+        NodeSockets::bind(config)?.into_environment(config, &resolved)
     }
 }
 
@@ -124,21 +144,21 @@ struct NodeSockets {
     admin: Option<TcpListener>,
     /// The certificate that clients see on `listener`, if they connect with TLS.
     certificate: Option<Arc<Certificate>>,
-    peers: Option<(UdpSocket, Families)>,
+    peers: Option<(UdpSocket, AddressFamilies)>,
 }
 
 impl NodeSockets {
     fn bind(config: &Config) -> anyhow::Result<Self> {
-        let certificate = certificate(config)?;
-        let listener = serve_on(config.listen)
+        let certificate = load_certificate(config)?;
+        let listener = listen_async(config.listen)
             .with_context(|| format!("`listen`: cannot serve clients on {}", config.listen))?;
         let admin = config.admin_listen.map(|address| {
-            serve_on(address)
+            listen_async(address)
                 .with_context(|| format!("`admin_listen`: cannot serve operators on {address}"))
         });
         let bind = |address| {
             let socket = UdpSocket::bind(address)?;
-            let families = Families::of(&socket)?;
+            let families = AddressFamilies::of(&socket)?;
             std::io::Result::Ok((socket, families))
         };
         let peers = config.mesh_address().map(|address| {
@@ -154,7 +174,7 @@ impl NodeSockets {
     }
 
     /// Returns the addresses of the name in `mesh_advertise`, as soon as it has some; none if there is no name.
-    async fn wait_for_name(&self, config: &Config) -> Vec<SocketAddr> {
+    async fn wait_for_advertised_name(&self, config: &Config) -> Vec<SocketAddr> {
         let name = config.mesh_advertise.as_ref().filter(|host| host.literal().is_none());
         let Some((name, (_, families))) = name.zip(self.peers.as_ref()) else {
             return Vec::new();
@@ -162,79 +182,101 @@ impl NodeSockets {
         let resolver = system_resolver();
         let reason = format!("waits until the name in `mesh_advertise` has an address: {name}");
         tokio::select! {
-            found = waiting::addresses(name, *families, &resolver) => found,
-            never = self.answer(&reason) => match never {},
+            resolved = dns_wait::wait_for_addresses(name, *families, &resolver) => resolved,
+            never = self.serve_health_checks(&reason) => match never {},
         }
     }
 
     /// Waits while only the way to a node in `join` can tell this machine's own address, and none of them has
     /// an address yet.
-    async fn wait_for_way(&self, config: &Config) -> anyhow::Result<()> {
+    async fn wait_for_route(&self, config: &Config) -> anyhow::Result<()> {
         let peers = self.peers.as_ref().filter(|_| config.mesh_advertise.is_none());
         let Some((socket, families)) = peers else { return Ok(()) };
         let reason = "waits until a node in `join` has an address";
         tokio::select! {
-            known = waiting::way(socket.local_addr()?, *families, &config.join) => known,
-            never = self.answer(reason) => match never {},
+            result = dns_wait::wait_for_route(socket.local_addr()?, *families, &config.join) => result,
+            never = self.serve_health_checks(reason) => match never {},
         }
     }
 
     /// Answers health checks until it is dropped.
-    async fn answer(&self, reason: &str) -> Infallible {
+    async fn serve_health_checks(&self, reason: &str) -> Infallible {
         tokio::select! {
-            never = waiting::answer(Some(&self.listener), self.certificate.as_ref(), reason) => never,
-            never = waiting::answer(self.admin.as_ref(), None, reason) => never,
+            never = dns_wait::serve_health_checks(Some(&self.listener), self.certificate.as_ref(), reason) => never,
+            never = dns_wait::serve_health_checks(self.admin.as_ref(), None, reason) => never,
         }
     }
 
     /// `found`: the addresses of the name in `mesh_advertise`.
-    fn complete(self, config: &Config, found: &[SocketAddr]) -> anyhow::Result<Environment> {
-        let bound = self.listener.local_addr()?;
+    fn into_environment(
+        self,
+        config: &Config,
+        resolved: &[SocketAddr],
+    ) -> anyhow::Result<Environment> {
+        let local_address = self.listener.local_addr()?;
         let peers = self.peers.map(|(socket, families)| {
-            let site = NetworkSite::new(socket.local_addr()?, families, &config.join);
-            let wanted = config.mesh_advertise.as_ref();
-            let advertise = site.choose(wanted.map(|host| (host, found)))?;
+            let selector = AddressSelector::new(socket.local_addr()?, families, &config.join);
+            let configured = config.mesh_advertise.as_ref();
+            let advertise = selector.select(configured.map(|host| (host, resolved)))?;
             MeshSockets::new(socket, advertise)
         });
         let mesh = peers.transpose()?;
-        let files =
-            open_files::for_clients(config.client.connections_max, config.ports.connections_max());
-        let (clocks, tasks, storage) = (Clocks::of_machine(), Tasks::default(), Arc::new(Folders));
-        let (listener, admin, threads) = (self.listener, self.admin, threads(config));
-        Ok(Environment { listener, admin, bound, mesh, files, clocks, threads, tasks, storage })
+        let client_files_max = open_files::raise_limit_for_clients(
+            config.client.connections_max,
+            config.ports.connections_max(),
+        );
+        let (clocks, tasks, storage) = (Clocks::system(), Spawner::default(), Arc::new(FsStorage));
+        let (listener, admin, threads) = (self.listener, self.admin, thread_mode(config));
+        Ok(Environment {
+            listener,
+            admin,
+            local_address,
+            mesh,
+            client_files_max,
+            clocks,
+            threads,
+            tasks,
+            storage,
+        })
     }
 }
 
 /// Chooses the threads that serve clients. Unless each shard has its own thread,
 /// [`Environment::bind`] must be called where tasks that aren't `Send` can be spawned.
-pub fn threads(config: &Config) -> Threads {
-    match (config.client.threads(), workers()) {
+pub fn thread_mode(config: &Config) -> Threads {
+    match (config.client.threads(), worker_thread_count()) {
         (1, _) => Threads::Shared,
         (_, 1) => Threads::FirstShared,
-        _ => Threads::Own,
+        _ => Threads::Dedicated,
     }
 }
 
 /// How many threads the mesh and the cores have. Few are better: a message goes through several
 /// tasks, and each change of thread costs a wake-up.
-pub fn workers() -> usize {
+pub fn worker_thread_count() -> usize {
     (available_parallelism().map_or(1, NonZero::get) / 2).max(1)
 }
 
 impl MeshSockets {
     fn new(socket: UdpSocket, advertise: SocketAddr) -> anyhow::Result<Self> {
-        let bound = socket.local_addr()?;
+        let local_address = socket.local_addr()?;
         let (socket, runtime) =
-            udp(socket, linger::arrived).context("the socket for peers can't be used")?;
-        let lifelines = listen_beside(bound);
-        tracing::info!(%bound, told = %advertise, "mesh.listening");
-        Ok(Self { socket, runtime, lifelines, advertise, versions: PROTOCOL_MIN..=PROTOCOL_MAX })
+            udp(socket, linger::record_arrivals).context("the socket for peers can't be used")?;
+        let liveness_listener = bind_liveness_listener(local_address);
+        tracing::info!(bound = %local_address, told = %advertise, "mesh.listening");
+        Ok(Self {
+            socket,
+            runtime,
+            liveness_listener,
+            advertise,
+            versions: PROTOCOL_MIN..=PROTOCOL_MAX,
+        })
     }
 }
 
 /// Listens for lifelines (TCP) beside the mesh's UDP. If that fails, the node works all the same,
 /// but notices dead processes a little later.
-fn listen_beside(address: SocketAddr) -> Option<std::net::TcpListener> {
+fn bind_liveness_listener(address: SocketAddr) -> Option<std::net::TcpListener> {
     let listener = listen(address);
     listener.inspect_err(|error| tracing::info!(%address, %error, "lifeline.no_listener")).ok()
 }
@@ -245,10 +287,10 @@ pub(super) fn listen(address: SocketAddr) -> std::io::Result<std::net::TcpListen
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
+    socket.listen(LISTEN_BACKLOG)?;
     Ok(socket.into())
 }
 
-fn serve_on(address: SocketAddr) -> std::io::Result<TcpListener> {
+fn listen_async(address: SocketAddr) -> std::io::Result<TcpListener> {
     listen(address).and_then(TcpListener::from_std)
 }

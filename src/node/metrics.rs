@@ -1,9 +1,9 @@
 //! The node's metrics for Prometheus. Other parts keep the counters; they are read when Prometheus asks.
 //!
-//! To add a metric, count in the part that knows it, read the count here, write its help text in `texts.rs`, and
+//! To add a metric, count in the part that knows it, read the count here, write its help text in `help_texts.rs`, and
 //! add a row to the table in `docs/metrics.md`.
+mod help_texts;
 mod process;
-mod texts;
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 
-use crate::delivery::event::CoreStatus;
+use crate::delivery::event::StateMachineStatus;
 use crate::gateway::GatewayStats;
 use crate::latency;
 use crate::log;
-use crate::memory::{Memory, MemoryPart};
-use crate::ownership::outlook::Outlook;
+use crate::maintenance::event_log::EventLog;
+use crate::memory::{MemoryBudget, MemoryCategory};
 use crate::ownership::serving::Serving;
+use crate::ownership::state::ClusterState;
 use crate::peers::Peers;
 use crate::protocol::link::PROTOCOL_MAX;
-use crate::traces::Lost;
-use crate::upkeep::chronicle::Chronicle;
+use crate::traces::LostSpans;
 
 /// The names of all metrics begin with this.
 const PREFIX: &str = "orbweb_";
@@ -35,129 +35,129 @@ const PREFIX: &str = "orbweb_";
 /// See the module.
 pub(super) struct NodeMetrics {
     gateway: Arc<GatewayStats>,
-    cores: Arc<ArcSwap<CoreStatus>>,
-    outlook: Arc<ArcSwap<Outlook>>,
+    status: Arc<ArcSwap<StateMachineStatus>>,
+    cluster_state: Arc<ArcSwap<ClusterState>>,
     peers: Option<Peers>,
-    memory: Memory,
-    chronicle: Arc<Chronicle>,
+    memory: MemoryBudget,
+    event_log: Arc<EventLog>,
     /// Spans that were lost, if there is a collector.
-    traces: Option<Lost>,
+    lost_spans: Option<LostSpans>,
 }
 
 impl NodeMetrics {
     pub(super) fn new(
         gateway: Arc<GatewayStats>,
-        cores: Arc<ArcSwap<CoreStatus>>,
-        outlook: Arc<ArcSwap<Outlook>>,
+        status: Arc<ArcSwap<StateMachineStatus>>,
+        cluster_state: Arc<ArcSwap<ClusterState>>,
         peers: Option<Peers>,
-        (memory, chronicle): (Memory, Arc<Chronicle>),
-        traces: Option<Lost>,
+        (memory, event_log): (MemoryBudget, Arc<EventLog>),
+        lost_spans: Option<LostSpans>,
     ) -> Self {
-        Self { gateway, cores, outlook, peers, memory, chronicle, traces }
+        Self { gateway, status, cluster_state, peers, memory, event_log, lost_spans }
     }
 
     /// All metrics: the name, whether it is a gauge, and the value.
     fn values(&self) -> Vec<(String, bool, u64)> {
         let mut values: Vec<(String, bool, u64)> = Vec::new();
-        let mut add = |part: &str, name: &str, level: bool, value: u64| {
-            values.push((format!("{PREFIX}{part}_{name}"), level, value));
+        let mut add = |part: &str, name: &str, is_gauge: bool, value: u64| {
+            values.push((format!("{PREFIX}{part}_{name}"), is_gauge, value));
         };
-        for (name, level, value) in self.gateway.all() {
-            add("gateway", name, level, value);
+        for (name, is_gauge, value) in self.gateway.all() {
+            add("gateway", name, is_gauge, value);
         }
-        let serving = self.outlook.load().serving;
-        for (name, which) in [
+        let serving = self.cluster_state.load().serving;
+        for (name, state) in [
             ("full", Serving::Full),
             ("standalone", Serving::Standalone),
             ("degraded", Serving::Degraded),
         ] {
-            add("serving", name, true, u64::from(serving == which));
+            add("serving", name, true, u64::from(serving == state));
         }
-        let cores = self.cores.load();
-        add("serving", "copies", true, cores.copies.required.into());
-        add("serving", "copies_set", true, cores.copies.set.into());
-        add("slot", "owned", true, cores.slots_owned.into());
-        add("slot", "claiming", true, cores.slots_claiming.into());
-        add("slot", "won", false, cores.counts.won);
-        add("slot", "rejected", false, cores.counts.rejected);
-        add("slot", "incomplete", false, cores.counts.incomplete);
-        add("claim", "begun", false, cores.counts.begun);
-        add("slot", "under_replicated", true, cores.copies.under_replicated.into());
-        add("slot", "unrepaired", true, cores.copies.unrepaired.into());
-        add("slot", "astray", true, cores.copies.astray.into());
-        add("slot", "values_waiting", true, cores.missing_values.waiting.into());
-        add("slot", "values_abandoned", true, cores.missing_values.abandoned.into());
-        add("copy", "pulled", false, cores.counts.copied);
-        add("copy", "spares", false, cores.counts.spares);
-        add("change", "uncommitted", true, cores.copies.uncommitted);
-        add("change", "committed", false, cores.counts.committed);
-        add("change", "fenced", false, cores.counts.fenced);
-        add("operation", "repeated", false, cores.counts.repeated);
-        add("stream", "held", true, cores.streams);
-        add("request", "pending", true, cores.pending);
-        add("request", "parked", true, cores.parked);
-        add("hub", "channels", true, cores.channels);
+        let status = self.status.load();
+        add("serving", "copies", true, status.replication.required.into());
+        add("serving", "copies_set", true, status.replication.configured.into());
+        add("slot", "owned", true, status.slots_owned.into());
+        add("slot", "claiming", true, status.slots_claiming.into());
+        add("slot", "won", false, status.counters.slots_won);
+        add("slot", "rejected", false, status.counters.slots_rejected);
+        add("slot", "incomplete", false, status.counters.slots_won_incomplete);
+        add("claim", "begun", false, status.counters.claims_started);
+        add("slot", "under_replicated", true, status.replication.under_replicated.into());
+        add("slot", "unrepaired", true, status.replication.repairable.into());
+        add("slot", "astray", true, status.replication.pending_handoff.into());
+        add("slot", "values_waiting", true, status.missing_values.waiting.into());
+        add("slot", "values_abandoned", true, status.missing_values.abandoned.into());
+        add("copy", "pulled", false, status.counters.snapshots_pulled);
+        add("copy", "spares", false, status.counters.substitutes_added);
+        add("change", "uncommitted", true, status.replication.uncommitted);
+        add("change", "committed", false, status.counters.changes_committed);
+        add("change", "fenced", false, status.counters.changes_fenced);
+        add("operation", "repeated", false, status.counters.duplicate_operations);
+        add("stream", "held", true, status.streams);
+        add("request", "pending", true, status.pending);
+        add("request", "parked", true, status.parked);
+        add("hub", "channels", true, status.channels);
         add("memory", "max", true, self.memory.max());
-        for part in MemoryPart::ALL {
-            add("memory", part.word(), true, self.memory.used_by(part));
+        for part in MemoryCategory::ALL {
+            add("memory", part.label(), true, self.memory.used_by(part));
         }
-        add("memory", "streams", true, cores.held.streams);
-        add("memory", "users", true, cores.held.users);
-        add("memory", "values", true, cores.held.values);
-        add("memory", "presence", true, cores.held.presence);
-        add("memory", "short", true, self.memory.is_short().into());
-        add("memory", "refused", false, cores.counts.no_memory);
-        let of_process = [
-            ("memory", "resident", process::resident()),
+        add("memory", "streams", true, status.stored_bytes.streams);
+        add("memory", "users", true, status.stored_bytes.users);
+        add("memory", "values", true, status.stored_bytes.values);
+        add("memory", "presence", true, status.stored_bytes.presence);
+        add("memory", "short", true, self.memory.is_low().into());
+        add("memory", "refused", false, status.counters.refused_for_memory);
+        let process_metrics = [
+            ("memory", "resident", process::resident_bytes()),
             ("files", "open", process::files_open()),
             ("files", "max", process::files_max()),
         ];
-        for (part, name, value) in of_process {
+        for (part, name, value) in process_metrics {
             value.into_iter().for_each(|value| add(part, name, true, value));
         }
         add("log", "lines_lost", false, log::lines_lost());
         add("task", "panics", false, log::panics());
-        if let Some(lost) = &self.traces {
+        if let Some(lost) = &self.lost_spans {
             add("traces", "lost", false, lost.load(Ordering::Relaxed));
         }
         if let Some((stats, links)) = self.peers.as_ref().map(|it| (it.stats(), it.links().len())) {
-            add("member", "missing", true, self.chronicle.missing().len() as u64);
+            add("member", "missing", true, self.event_log.missing().len() as u64);
             add("link", "up", true, links as u64);
             add("link", "refused", false, stats.refused);
             add("link", "refused_by_peers", false, stats.refused_by_peers);
-            add("link", "turned_away", false, stats.turned_away);
+            add("link", "turned_away", false, stats.throttled);
             add("link", "retries", false, stats.retries);
             add("link", "dials", false, stats.dials);
             add("link", "frames_dropped", false, stats.dropped);
             add("link", "frames_unreachable", false, stats.unreachable);
             add("link", "gossip_dropped", false, stats.gossip_dropped);
             add("link", "relay_dropped", false, stats.relay_dropped);
-            add("lifeline", "up", true, stats.lifelines);
-            add("lifeline", "cut", false, stats.lifelines_cut);
-            add("lifeline", "refused", false, stats.lifelines_refused);
-            add("lifeline", "turned_away", false, stats.lifelines_turned_away);
-            add("shortcut", "up", true, stats.shortcuts);
+            add("lifeline", "up", true, stats.liveness_connections);
+            add("lifeline", "cut", false, stats.liveness_closed);
+            add("lifeline", "refused", false, stats.liveness_refused);
+            add("lifeline", "turned_away", false, stats.liveness_throttled);
+            add("shortcut", "up", true, stats.direct_links);
         }
         values
     }
 
-    fn encode_durations(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode_histograms(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let durations = [
             (
                 "orbweb_gateway_publish_seconds",
-                self.gateway.published.read(),
+                self.gateway.publish_latency.snapshot(),
                 "Seconds from a client's publication to its answer. Usually below 0.005; seconds while a dead node's \
                  channels get a new owner",
             ),
             (
                 "orbweb_gateway_delivery_seconds",
-                self.gateway.delivered.read(),
+                self.gateway.delivery_latency.snapshot(),
                 "Seconds from a publication at any node until this one has written it to its subscribers. Usually \
                  below 0.01. If the clocks of nodes differ, so does this",
             ),
             (
                 "orbweb_claim_seconds",
-                self.cores.load().counts.claims,
+                self.status.load().counters.claim_durations,
                 "Seconds that claims of slots took. Channels of a dead node wait that long; usually below 0.5",
             ),
         ];
@@ -188,9 +188,9 @@ fn encode_certificates(
     }
     let help = "Seconds until a certificate that this node shows to others ends. Below some days: renew it";
     let mut family = encoder.encode_descriptor(NAME, help, None, MetricType::Gauge)?;
-    for &(certificate, left) in certificates {
+    for &(certificate, seconds_left) in certificates {
         let labels = [("certificate", certificate)];
-        ConstGauge::new(left).encode(family.encode_family(&labels)?)?;
+        ConstGauge::new(seconds_left).encode(family.encode_family(&labels)?)?;
     }
     Ok(())
 }
@@ -203,9 +203,9 @@ impl fmt::Debug for NodeMetrics {
 
 impl Collector for NodeMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        for (name, level, value) in self.values() {
-            let help = texts::help(name.trim_start_matches(PREFIX));
-            if level {
+        for (name, is_gauge, value) in self.values() {
+            let help = help_texts::help(name.trim_start_matches(PREFIX));
+            if is_gauge {
                 let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
                 let kind = gauge.metric_type();
                 gauge.encode(encoder.encode_descriptor(&name, &help, None, kind)?)?;
@@ -215,9 +215,9 @@ impl Collector for NodeMetrics {
                 counter.encode(encoder.encode_descriptor(&name, &help, None, kind)?)?;
             }
         }
-        self.encode_durations(&mut encoder)?;
+        self.encode_histograms(&mut encoder)?;
         encode_build(&mut encoder)?;
-        let certificates = self.peers.as_ref().map(Peers::certificates).unwrap_or_default();
+        let certificates = self.peers.as_ref().map(Peers::certificate_expiries).unwrap_or_default();
         encode_certificates(&mut encoder, &certificates)
     }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 
-use crate::api::{Api, NodeFacts, NodeRef, ServingState};
+use crate::api::{Api, NodeContext, NodeRef, ServingState};
 use crate::config::Config;
 use crate::outbox_table::batch::{CommandFailure, RowId};
-use crate::outbox_table::{OutboxSettings, SettingsError, Site};
+use crate::outbox_table::{OutboxNode, OutboxSettings, SettingsError};
 use crate::protocol::ids::NodeId;
 
 /// The settings of the table; `None` = there is none.
@@ -19,39 +19,44 @@ pub fn outbox_settings(config: &Config) -> Result<Option<OutboxSettings>, Settin
 
 /// This node as a reader.
 pub(super) struct OutboxReader {
-    me: NodeRef,
+    local_node: NodeRef,
     /// The name of the table. Its home on the ring reads it.
     table: String,
-    facts: Arc<dyn NodeFacts>,
+    node_context: Arc<dyn NodeContext>,
     /// The API with the present configuration.
     api: Arc<ArcSwap<Api>>,
 }
 
 impl OutboxReader {
     pub(super) fn new(
-        me: NodeId,
+        local_node: NodeId,
         settings: &OutboxSettings,
-        facts: Arc<dyn NodeFacts>,
+        node_context: Arc<dyn NodeContext>,
         api: Arc<ArcSwap<Api>>,
     ) -> Self {
-        Self { me: me.into(), table: settings.table().to_owned(), facts, api }
+        Self {
+            local_node: local_node.into(),
+            table: settings.table().to_owned(),
+            node_context,
+            api,
+        }
     }
 }
 
 #[async_trait]
-impl Site for OutboxReader {
+impl OutboxNode for OutboxReader {
     async fn is_reader(&self) -> bool {
-        let serves = self.facts.report().serving != ServingState::No;
-        serves
-            && self.facts.locate(&format!("outbox {}", self.table)).await.owner.as_ref()
-                == Some(&self.me)
+        let is_serving = self.node_context.report().serving != ServingState::No;
+        is_serving
+            && self.node_context.locate(&format!("outbox {}", self.table)).await.owner.as_ref()
+                == Some(&self.local_node)
     }
 
     async fn call(&self, id: &RowId, method: &str, payload: &str) -> Result<(), CommandFailure> {
-        let key = format!("{} {} {}", self.table, id.number, id.writer);
-        let called = self.api.load_full().call_for_row(method, payload.as_bytes(), &key).await;
-        called.map_err(|error| match error.passes() {
-            true => CommandFailure::Later(error.to_string()),
+        let key = format!("{} {} {}", self.table, id.number, id.xmin);
+        let result = self.api.load_full().call_for_row(method, payload.as_bytes(), &key).await;
+        result.map_err(|error| match error.is_temporary() {
+            true => CommandFailure::Retryable(error.to_string()),
             false => CommandFailure::Refused(error.to_string()),
         })
     }

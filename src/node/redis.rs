@@ -3,19 +3,19 @@ use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
 
-use super::ports::PortParts;
-use crate::redis::{RedisDoor, RedisParts};
+use super::ports::PortDependencies;
+use crate::redis::{RedisContext, RedisService};
 
-pub(super) fn service(parts: &PortParts<'_>, registry: &mut Registry) -> Arc<RedisDoor> {
-    let parts = RedisParts {
-        store: parts.store.clone(),
-        bus: parts.bus.clone(),
-        ports: parts.ports.clone(),
-        memory: parts.memory.clone(),
-        wall: parts.wall,
-        addresses: parts.redis.clone(),
-        sentinel_name: parts.config.ports.redis.sentinel_name.clone(),
-        copies: parts.config.copies.into(),
+pub(super) fn service(deps: &PortDependencies<'_>, registry: &mut Registry) -> Arc<RedisService> {
+    let deps = RedisContext {
+        store: deps.store.clone(),
+        bus: deps.bus.clone(),
+        ports: deps.ports.clone(),
+        memory: deps.memory.clone(),
+        wall_clock: deps.wall,
+        addresses: deps.redis.clone(),
+        sentinel_name: deps.config.ports.redis.sentinel_name.clone(),
+        replication_factor: deps.config.copies.into(),
     };
-    Arc::new(RedisDoor::new(parts, registry))
+    Arc::new(RedisService::new(deps, registry))
 }

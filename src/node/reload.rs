@@ -6,18 +6,18 @@ use std::fmt::{self, Write as _};
 use anyhow::ensure;
 
 use self::changes::changes;
-use super::settings::{BackendContacts, gateway_rules};
+use super::settings::{BackendHandles, reloadable_gateway_config};
 use super::wiring::routes;
 use super::{Node, certificates};
 use crate::config::{Config, HookName, SettingOrigin};
 use crate::gateway::socket::Listener;
 use crate::log::SetLevel;
-use crate::ports::PortRules;
+use crate::ports::PortSettings;
 
 pub(super) mod changes;
 
 /// The keys and tables that apply without a restart. The options of channels do so, too.
-const LIVE: &[&str] = &[
+const RELOADABLE: &[&str] = &[
     "hooks",
     "client.connect_hook",
     "client.refresh_hook",
@@ -56,7 +56,7 @@ const LIVE: &[&str] = &[
 ];
 
 /// The parts of a reload that the command line does.
-pub struct Source {
+pub struct ConfigSource {
     /// Loads the configuration from the same layers as at the start, with its secrets.
     pub load: Box<dyn Fn() -> anyhow::Result<Config> + Send + Sync>,
     /// Applies `log.level`.
@@ -65,35 +65,35 @@ pub struct Source {
 
 /// Reloads the configuration of a node.
 #[derive(Debug)]
-pub struct Reloads {
-    source: Source,
+pub struct Reloader {
+    source: ConfigSource,
     /// The configuration at the start. Settings that need a restart still have these values.
-    started: Config,
+    initial: Config,
     /// The configuration that was applied last.
     applied: Config,
 }
 
-impl Reloads {
+impl Reloader {
     /// Reloads for a node that was started with this configuration.
-    pub fn new(started: Config, source: Source) -> Self {
-        Self { source, applied: started.clone(), started }
+    pub fn new(initial: Config, source: ConfigSource) -> Self {
+        Self { source, applied: initial.clone(), initial }
     }
 
     /// Loads the configuration, applies it, and tells the log what has changed and what needs a restart. It
     /// never fails: the log says what is wrong, and the node goes on as before.
     pub async fn reload<L: Listener>(&mut self, node: &Node<L>) {
         match self.try_reload(node).await {
-            Ok(told) => {
+            Ok(changed_settings) => {
                 // The new level may hide this, or the old one.
-                let shown = tracing::enabled!(tracing::Level::INFO);
-                if shown {
-                    told.log();
+                let is_enabled = tracing::enabled!(tracing::Level::INFO);
+                if is_enabled {
+                    changed_settings.log();
                 }
                 if let Err(error) = (self.source.set_log_level)(self.applied.log.level.as_ref()) {
                     tracing::error!(error = format_args!("{error:#}"), "config.not_reloaded");
                 }
-                if !shown {
-                    told.log();
+                if !is_enabled {
+                    changed_settings.log();
                 }
             }
             Err(error) => {
@@ -105,27 +105,27 @@ impl Reloads {
     async fn try_reload<L: Listener>(&mut self, node: &Node<L>) -> anyhow::Result<ChangedSettings> {
         let next = (self.source.load)()?;
         ensure!(
-            next.dev == self.started.dev,
+            next.dev == self.initial.dev,
             "`dev` changes what everybody may do: restart the node"
         );
-        self.keep_doors_open(&next)?;
+        self.check_no_lockout(&next)?;
         // The port stays where it is until a restart, whatever the new `redis.listen` says.
         if let Some(problem) =
-            next.ports.redis.exposure_at(self.started.ports.redis.listen.as_ref())
+            next.ports.redis.exposure_error(self.initial.ports.redis.listen.as_ref())
         {
             anyhow::bail!(problem);
         }
         for warning in next.warnings() {
             tracing::warn!(%warning, "config.questionable");
         }
-        let told = ChangedSettings::new(&self.started, &self.applied, &next);
+        let changed_settings = ChangedSettings::new(&self.initial, &self.applied, &next);
         self.apply(&next, node).await?;
         self.applied = next;
-        Ok(told)
+        Ok(changed_settings)
     }
 
     /// Refuses a configuration that locks everybody out. An editor may have just emptied the file, to write it anew.
-    fn keep_doors_open(&self, next: &Config) -> anyhow::Result<()> {
+    fn check_no_lockout(&self, next: &Config) -> anyhow::Result<()> {
         let has_file = |config: &Config| {
             config.origins.values().any(|origin| matches!(origin, SettingOrigin::File(_)))
         };
@@ -134,7 +134,7 @@ impl Reloads {
             "the configuration file has no settings any more: restart the node if that is meant"
         );
         ensure!(
-            lets_clients_in(next) || !lets_clients_in(&self.applied),
+            admits_clients(next) || !admits_clients(&self.applied),
             "no client could connect any more, because no key for tokens, no `client.connect_hook` and no `client.allow_anonymous` is left: restart the node if that is meant"
         );
         Ok(())
@@ -143,28 +143,29 @@ impl Reloads {
     /// Gives each part its new settings. Steps that can fail come first.
     async fn apply<L: Listener>(&self, next: &Config, node: &Node<L>) -> anyhow::Result<()> {
         if let Some(certificate) = &node.certificate {
-            certificates::clients::reread(&self.started.client.tls, certificate).await?;
+            certificates::clients::reload(&self.initial.client.tls, certificate).await?;
         }
         if let Some(peers) = &node.peers {
             // From the paths of the start: other ones need a restart.
-            certificates::reread(&self.started.tls, peers).await?;
+            certificates::reload(&self.initial.tls, peers).await?;
         }
-        let published = node.published.next(next);
-        let keys = published.as_ref().map(|fetching| fetching.keys.clone());
-        let name = self.started.name.clone();
-        let telling = BackendContacts { hooks: &node.hook_stats, reports: &node.reports };
-        let rules = gateway_rules(next, name, keys, telling)?;
+        let jwks = node.jwks.prepare(next);
+        let keys = jwks.as_ref().map(|fetcher| fetcher.keys.clone());
+        let name = self.initial.name.clone();
+        let backend_handles =
+            BackendHandles { hooks: &node.hook_stats, local_events: &node.local_events };
+        let rules = reloadable_gateway_config(next, name, keys, backend_handles)?;
         let hooks = rules.hooks.clone();
         node.gateway.reload(rules).await?;
-        node.published.set(published);
-        if let Some((served, rooms)) =
-            node.gatewayworker.as_ref().zip(super::gatewayworker::rooms(next))
+        node.jwks.set(jwks);
+        if let Some((gatewayworker, bridge_settings)) =
+            node.gatewayworker.as_ref().zip(super::gatewayworker::bridge_config(next))
         {
-            served.follow(rooms).await;
+            gatewayworker.reconfigure(bridge_settings).await;
         }
-        node.ports.follow(PortRules::of(next));
-        node.self_check.follow(next);
-        let api = node.api.load().renewed(next, hooks);
+        node.ports.apply_settings(PortSettings::from_config(next));
+        node.self_check.update_config(next);
+        let api = node.api.load().reconfigured(next, hooks);
         node.gateway.set_routes(routes(next, &api));
         node.api.store(api);
         Ok(())
@@ -172,15 +173,15 @@ impl Reloads {
 }
 
 /// Whether clients can connect at all.
-fn lets_clients_in(config: &Config) -> bool {
+fn admits_clients(config: &Config) -> bool {
     let token = &config.token;
     let has_key = token.hmac_secret.is_some() || !token.keys.is_empty() || token.jwks_url.is_some();
-    let asks = config.client.connect_hook.get().is_some();
+    let has_connect_hook = config.client.connect_hook.get().is_some();
     let has_apps = !config.pusher.apps.0.is_empty();
-    has_key || asks || has_apps || config.client.allow_anonymous || config.dev
+    has_key || has_connect_hook || has_apps || config.client.allow_anonymous || config.dev
 }
 
-impl fmt::Debug for Source {
+impl fmt::Debug for ConfigSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Source")
     }
@@ -202,18 +203,21 @@ impl ChangedSettings {
         }
     }
 
-    fn new(started: &Config, applied: &Config, next: &Config) -> Self {
-        let mut told = Self::default();
-        for (key, value) in changes(applied, next).into_iter().filter(|(key, _)| is_live(key)) {
-            add(&mut told.changed, &key, &value);
+    fn new(initial: &Config, applied: &Config, next: &Config) -> Self {
+        let mut changed_settings = Self::default();
+        for (key, value) in changes(applied, next).into_iter().filter(|(key, _)| is_reloadable(key))
+        {
+            append_setting(&mut changed_settings.changed, &key, &value);
         }
-        for (key, value) in changes(started, next).into_iter().filter(|(key, _)| !is_live(key)) {
-            add(&mut told.needs_restart, &key, &value);
+        for (key, value) in
+            changes(initial, next).into_iter().filter(|(key, _)| !is_reloadable(key))
+        {
+            append_setting(&mut changed_settings.needs_restart, &key, &value);
         }
-        if webhooks(started) != webhooks(next) {
-            add(&mut told.needs_restart, "pusher.apps", "other webhooks");
+        if webhooks(initial) != webhooks(next) {
+            append_setting(&mut changed_settings.needs_restart, "pusher.apps", "other webhooks");
         }
-        told
+        changed_settings
     }
 }
 
@@ -223,15 +227,15 @@ fn webhooks(config: &Config) -> BTreeMap<&str, (&HookName, &HookName, bool)> {
     apps.map(|app| (&*app.id, (&app.webhooks, &app.user_webhooks, app.webman_names))).collect()
 }
 
-fn is_live(key: &str) -> bool {
-    let of_channels = ["channels.", "inbox.", "namespaces."];
-    LIVE.iter().chain(&of_channels).any(|live| match live.ends_with('.') {
-        true => key.starts_with(live),
-        false => key == *live,
+fn is_reloadable(key: &str) -> bool {
+    let channel_tables = ["channels.", "inbox.", "namespaces."];
+    RELOADABLE.iter().chain(&channel_tables).any(|entry| match entry.ends_with('.') {
+        true => key.starts_with(entry),
+        false => key == *entry,
     })
 }
 
-fn add(list: &mut String, key: &str, value: &str) {
+fn append_setting(list: &mut String, key: &str, value: &str) {
     let comma = if list.is_empty() { "" } else { ", " };
     write!(list, "{comma}{key} = {value}").expect("writing to a string never fails");
 }

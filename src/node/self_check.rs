@@ -6,16 +6,16 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use ring::hmac;
 
-use super::reload::changes::{changes, compare};
-use crate::api::{Checkup, LinkCheckup, NodeReport};
+use super::reload::changes::{changes, compare_namespace};
+use crate::api::{Diagnostics, LinkDiagnostics, NodeReport};
 use crate::config::{Config, Namespace};
-use crate::gateway::Limits;
+use crate::gateway::ConnectionLimits;
 use crate::gateway::socket::tls::Certificate;
 use crate::peers::{LinkStatus, Peers};
 use crate::protocol::time::WallClock;
 
 /// The tables and settings that must be the same on all nodes, beside the options of channels.
-const SHARED: &[&str] = &[
+const CLUSTER_WIDE: &[&str] = &[
     "session.",
     "token.",
     "api.",
@@ -34,66 +34,74 @@ const SHARED: &[&str] = &[
     "client.send_hook",
 ];
 /// Most addresses that are told: the first ones say enough.
-const UNREACHED_MAX: usize = 8;
+const UNREACHABLE_MAX: usize = 8;
 
 /// See the module.
 pub(super) struct SelfCheck {
     wall: WallClock,
     clients_max: u64,
-    clients_reachable: u64,
+    clients_effective_max: u64,
     certificate: Option<Arc<Certificate>>,
-    settings: ArcSwap<BTreeMap<String, String>>,
+    fingerprints: ArcSwap<BTreeMap<String, String>>,
 }
 
 impl SelfCheck {
     /// `files`: how many files clients may have open. `certificate`: the one that they see.
     pub(super) fn new(
         config: &Config,
-        files: usize,
+        client_files_max: usize,
         certificate: Option<Arc<Certificate>>,
         wall: WallClock,
     ) -> Self {
         let clients_max = config.client.connections_max;
-        let limits = Limits::within(files, clients_max as usize);
+        let limits = ConnectionLimits::for_file_limit(client_files_max, clients_max as usize);
         Self {
             wall,
             clients_max: clients_max.into(),
-            clients_reachable: limits.connections_max as u64,
+            clients_effective_max: limits.connections_max as u64,
             certificate,
-            settings: ArcSwap::from_pointee(fingerprints(config)),
+            fingerprints: ArcSwap::from_pointee(fingerprints(config)),
         }
     }
 
     /// Tells the settings of another configuration from now on.
-    pub(super) fn follow(&self, config: &Config) {
-        self.settings.store(Arc::new(fingerprints(config)));
+    pub(super) fn update_config(&self, config: &Config) {
+        self.fingerprints.store(Arc::new(fingerprints(config)));
     }
 
     /// Notes in another node's report when it came, so that both clocks can be compared.
-    pub(super) fn hear(&self, report: &mut NodeReport) {
-        if let Some(checkup) = &mut report.checkup {
-            checkup.heard_ms = Some(self.now_ms());
+    pub(super) fn stamp_arrival(&self, report: &mut NodeReport) {
+        if let Some(diagnostics) = &mut report.checkup {
+            diagnostics.heard_ms = Some(self.now_ms());
         }
     }
 
-    pub(super) fn report(&self, peers: Option<&Peers>, links: &[LinkStatus]) -> Checkup {
-        let named = |place: &'static str| {
-            move |(certificate, left): (&str, i64)| (format!("{place} ({certificate})"), left)
+    pub(super) fn report(&self, peers: Option<&Peers>, links: &[LinkStatus]) -> Diagnostics {
+        let with_setting = |setting: &'static str| {
+            move |(certificate, seconds_left): (&str, i64)| {
+                (format!("{setting} ({certificate})"), seconds_left)
+            }
         };
-        let of_links = peers.map(Peers::certificates).unwrap_or_default();
-        let of_clients = self.certificate.as_ref().map(|it| it.seconds_left()).unwrap_or_default();
-        let of_clients = of_clients.into_iter().map(named("client.tls.cert"));
-        let unreached = peers.map(Peers::unreached).unwrap_or_default();
-        Checkup {
+        let link_certificates = peers.map(Peers::certificate_expiries).unwrap_or_default();
+        let client_certificates =
+            self.certificate.as_ref().map(|it| it.seconds_left()).unwrap_or_default();
+        let client_certificates =
+            client_certificates.into_iter().map(with_setting("client.tls.cert"));
+        let unreachable = peers.map(Peers::dial_failures).unwrap_or_default();
+        Diagnostics {
             clock_ms: self.now_ms(),
             heard_ms: None,
             clients_max: self.clients_max,
-            clients_reachable: self.clients_reachable,
-            certificates: of_links.into_iter().map(named("tls.cert")).chain(of_clients).collect(),
-            links: links.iter().map(of_link).collect(),
-            lifelines: peers.map_or(0, |peers| peers.stats().lifelines),
-            unreached: unreached.iter().take(UNREACHED_MAX).map(ToString::to_string).collect(),
-            settings: BTreeMap::clone(&self.settings.load()),
+            clients_reachable: self.clients_effective_max,
+            certificates: link_certificates
+                .into_iter()
+                .map(with_setting("tls.cert"))
+                .chain(client_certificates)
+                .collect(),
+            links: links.iter().map(link_diagnostics).collect(),
+            lifelines: peers.map_or(0, |peers| peers.stats().liveness_connections),
+            unreached: unreachable.iter().take(UNREACHABLE_MAX).map(ToString::to_string).collect(),
+            settings: BTreeMap::clone(&self.fingerprints.load()),
         }
     }
 
@@ -102,11 +110,11 @@ impl SelfCheck {
     }
 }
 
-fn of_link(link: &LinkStatus) -> LinkCheckup {
-    LinkCheckup {
+fn link_diagnostics(link: &LinkStatus) -> LinkDiagnostics {
+    LinkDiagnostics {
         to: link.id.name.clone(),
         rtt_us: u64::try_from(link.rtt.as_micros()).unwrap_or(u64::MAX),
-        packet_bytes: link.packet_bytes,
+        packet_bytes: link.mtu,
     }
 }
 
@@ -114,50 +122,50 @@ fn of_link(link: &LinkStatus) -> LinkCheckup {
 /// has more of them, isn't taken for a different one.
 fn fingerprints(config: &Config) -> BTreeMap<String, String> {
     let Some(secret) = &config.secret else { return BTreeMap::new() };
-    let mut found: Vec<(String, String)> = changes(&Config::default(), config);
-    let is_shared =
-        |key: &str| SHARED.iter().any(|it| key.starts_with(it)) && !key.ends_with("_file");
-    found.retain(|(key, _)| {
-        is_shared(key) || key.starts_with("channels.") || key.starts_with("inbox.")
+    let mut entries: Vec<(String, String)> = changes(&Config::default(), config);
+    let is_cluster_wide =
+        |key: &str| CLUSTER_WIDE.iter().any(|it| key.starts_with(it)) && !key.ends_with("_file");
+    entries.retain(|(key, _)| {
+        is_cluster_wide(key) || key.starts_with("channels.") || key.starts_with("inbox.")
     });
     for (name, namespace) in &config.channels.namespaces {
-        found.push((format!("namespaces.{name}"), String::new()));
-        compare(
+        entries.push((format!("namespaces.{name}"), String::new()));
+        compare_namespace(
             &format!("namespaces.{name}"),
             Some(&Namespace::default()),
             Some(namespace),
-            &mut found,
+            &mut entries,
         );
     }
-    let shown = config.token.hmac_secret.iter().map(|secret| secret.expose().to_owned());
-    found.extend(shown.map(|secret| ("token.hmac_secret".to_owned(), secret)));
+    let unmasked = config.token.hmac_secret.iter().map(|secret| secret.expose().to_owned());
+    entries.extend(unmasked.map(|secret| ("token.hmac_secret".to_owned(), secret)));
     let mut tables = BTreeMap::from([("secret".to_owned(), String::new())]);
-    for (key, value) in found {
+    for (key, value) in entries {
         let table = key.split('.').next().unwrap_or_default().to_owned();
         writeln!(tables.entry(table).or_default(), "{key} = {value}").expect("a text takes all");
     }
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.expose().as_bytes());
-    let print = |text: String| {
+    let fingerprint = |text: String| {
         let tag = hmac::sign(&key, text.as_bytes());
         tag.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
     };
-    tables.into_iter().map(|(table, text)| (table, print(text))).collect()
+    tables.into_iter().map(|(table, text)| (table, fingerprint(text))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::SecretText;
+    use crate::config::SecretString;
 
     fn config(secret: &str, token: &str) -> Config {
-        let mut config = Config { secret: Some(SecretText::new(secret)), ..Config::default() };
-        config.token.hmac_secret = Some(SecretText::new(token));
+        let mut config = Config { secret: Some(SecretString::new(secret)), ..Config::default() };
+        config.token.hmac_secret = Some(SecretString::new(token));
         config.channels.namespaces.insert("chat".to_owned(), Namespace::default());
         config
     }
 
     #[test]
-    fn tables_that_differ_have_other_fingerprints_and_names_of_nodes_do_not_count() {
+    fn fingerprints_differ_by_table_and_ignore_the_node_name() {
         let one = fingerprints(&config("s", "t"));
         let mut other = config("s", "another");
         other.name = "n2".parse().expect("a name");
@@ -165,9 +173,9 @@ mod tests {
         assert_ne!(one["token"], other["token"]);
         other.insert("token".to_owned(), one["token"].clone());
         assert_eq!(one, other);
-        let mut wider = config("s", "t");
-        wider.channels.namespaces.entry("chat".to_owned()).or_default().history_size = 5;
-        assert_ne!(one["namespaces"], fingerprints(&wider)["namespaces"]);
+        let mut with_history = config("s", "t");
+        with_history.channels.namespaces.entry("chat".to_owned()).or_default().history_size = 5;
+        assert_ne!(one["namespaces"], fingerprints(&with_history)["namespaces"]);
         assert_ne!(one["secret"], fingerprints(&config("s2", "t"))["secret"]);
         assert!(fingerprints(&Config::default()).is_empty(), "a node alone agrees with itself");
     }

@@ -3,22 +3,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::Clocks;
-use super::open_files::tell_if_few;
+use super::open_files::warn_if_too_low;
 use crate::config::web_origin::OriginPattern;
 use crate::config::{self, Config};
-use crate::delivery::core::Settings;
+use crate::delivery::state_machine::Settings;
 use crate::gateway::token::KeySet;
-use crate::gateway::{GatewayConfig, Hosts, Limits, Origins, Quotas, Times};
-use crate::hooks::news::{NewsForm, PlainForm, Recipient, Reports};
+use crate::gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quotas, Timeouts};
+use crate::hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint, WebhookFormat};
 use crate::hooks::{HookStats, Hooks};
-use crate::ownership::attendance::Sessions;
-use crate::ownership::serving::Degraded;
+use crate::maintenance::token_keys::verifier;
+use crate::ownership::presence::SessionTimeouts;
+use crate::ownership::serving::DegradedPolicy;
 use crate::protocol::ids::{NodeId, NodeName};
-use crate::pusher::{App, Apps, WebhookKinds, Webhooks};
-use crate::upkeep::token_keys::verifier;
+use crate::pusher::{App, Apps, PusherFormat, WebhookKinds};
 
-pub(super) fn settings(config: &Config) -> Settings {
-    let sessions = Sessions {
+pub(super) fn state_machine_settings(config: &Config) -> Settings {
+    let sessions = SessionTimeouts {
         offline_after_ms: millis(config.session.offline_after),
         ttl_ms: millis(config.session.ttl),
     };
@@ -35,56 +35,58 @@ pub(super) fn gateway_config(
     config: &Config,
     id: &NodeId,
     clocks: Clocks,
-    files: usize,
+    client_files_max: usize,
     keys: Option<KeySet>,
-    telling: BackendContacts<'_>,
+    backend_handles: BackendHandles<'_>,
 ) -> anyhow::Result<GatewayConfig> {
-    let mut gateway = gateway_rules(config, id.name.clone(), keys, telling)?;
-    gateway.limits = Limits::within(files, config.client.connections_max as usize);
-    tell_if_few(&gateway.limits, config.client.connections_max);
-    gateway.times = Times {
+    let mut gateway = reloadable_gateway_config(config, id.name.clone(), keys, backend_handles)?;
+    gateway.limits =
+        ConnectionLimits::for_file_limit(client_files_max, config.client.connections_max as usize);
+    warn_if_too_low(&gateway.limits, config.client.connections_max);
+    gateway.timeouts = Timeouts {
         ping_interval: config.client.ping_interval,
         pong_timeout: config.client.pong_timeout,
         connect_timeout: config.client.auth_timeout,
-        expired: config.client.expired_close_delay,
-        expired_subscription: config.client.expired_sub_close_delay,
+        expiry_grace: config.client.expired_close_delay,
+        subscription_expiry_grace: config.client.expired_sub_close_delay,
         keep_alive: config.keep_alive,
     };
-    gateway.wall = clocks.wall;
+    gateway.wall_clock = clocks.wall;
     gateway.threading.linger = config.linger;
     Ok(gateway)
 }
 
 /// The part of the gateway's configuration that may change while the node runs. `super::reload` lists its
 /// keys.
-pub(super) fn gateway_rules(
+pub(super) fn reloadable_gateway_config(
     config: &Config,
     node: NodeName,
     keys: Option<KeySet>,
-    BackendContacts { hooks, reports }: BackendContacts<'_>,
+    BackendHandles { hooks, local_events }: BackendHandles<'_>,
 ) -> anyhow::Result<GatewayConfig> {
     let mut gateway = GatewayConfig::new(node, config.channels.clone());
     let secret = config.token.hmac_secret.as_ref();
     gateway.token_secret = secret.map(|secret| secret.expose().as_bytes().to_vec());
     gateway.tokens = verifier(config, keys)?;
-    gateway.allowed.anonymous = config.client.allow_anonymous;
-    gateway.allowed.sessions = config.client.allow_sessions;
+    gateway.permissions.anonymous = config.client.allow_anonymous;
+    gateway.permissions.sessions = config.client.allow_sessions;
     gateway.origins = origins(&config.client.allowed_origins);
-    gateway.reception = Apps::new(pusher_apps(config, reports)).map(|apps| apps as _);
+    gateway.dialect_acceptor = Apps::new(pusher_apps(config, local_events)).map(|apps| apps as _);
     gateway.hosts = match (config.dev, config.dev_anywhere) {
-        (false, _) => Hosts::Any,
-        (true, false) => Hosts::Loopback,
-        (true, true) => Hosts::Private,
+        (false, _) => AllowedHosts::Any,
+        (true, false) => AllowedHosts::Loopback,
+        (true, true) => AllowedHosts::Private,
     };
     gateway.proxies.clone_from(&config.client.trusted_proxies);
-    gateway.packs_from = config.client.compression.then_some(config.client.compression_min);
+    gateway.compression_threshold =
+        config.client.compression.then_some(config.client.compression_min);
     gateway.quotas = Quotas {
         user: config.per_user,
         address: config.per_address,
         connects_per_second: config.client.connects_per_second,
     };
     gateway.bounds = config.bounds;
-    gateway.even_out = config.client.even_out;
+    gateway.rebalance = config.client.even_out;
     gateway.hooks = Hooks::new(config, hooks)?;
     Ok(gateway)
 }
@@ -103,52 +105,64 @@ fn origins(allowed: &[String]) -> Origins {
 
 /// The parts of a node by which the gateway reaches backends. They stay when the configuration changes.
 #[derive(Clone, Copy)]
-pub(super) struct BackendContacts<'a> {
+pub(super) struct BackendHandles<'a> {
     /// Counts what hooks are asked.
     pub(super) hooks: &'a HookStats,
     /// Takes what only this node knows.
-    pub(super) reports: &'a Reports,
+    pub(super) local_events: &'a LocalEvents,
 }
 
 /// The apps whose clients and services speak Pusher.
-pub(super) fn pusher_apps(config: &Config, reports: &Reports) -> impl Iterator<Item = App> {
+pub(super) fn pusher_apps(
+    config: &Config,
+    local_events: &LocalEvents,
+) -> impl Iterator<Item = App> {
     config.pusher.apps.0.iter().map(|app| {
         let allowed = [&app.allowed_origins, &config.client.allowed_origins];
         let allowed = allowed.into_iter().find(|allowed| !allowed.is_empty());
         // Signatures protect these channels, and not the browser's cookies.
         let origins = allowed.map_or(Origins::Any, |allowed| origins(allowed));
-        let made = App::new(app, &config.channels, origins);
-        if app.webhooks.get().is_some() { made.reporting(reports) } else { made }
+        let pusher_app = App::new(app, &config.channels, origins);
+        if app.webhooks.get().is_some() {
+            pusher_app.with_local_events(local_events)
+        } else {
+            pusher_app
+        }
     })
 }
 
 /// The backends that are told what happens, and the form of what each is told.
-pub(super) fn recipients(config: &Config, hooks: &Hooks) -> Vec<Recipient> {
-    let plain = PlainForm(config.events.wanted(&config.channels.private_prefix));
-    let form: Arc<dyn NewsForm> = Arc::new(plain);
-    let general = (&config.events.hook, form, None);
-    let none = Reports::default();
-    let apps = config.pusher.apps.0.iter().zip(pusher_apps(config, &none));
-    let webhooks = apps.flat_map(|(app, made)| {
-        let made = Arc::new(made);
-        let form = |kinds| Arc::new(Webhooks::new(made.clone(), kinds, app.webman_names)) as _;
+pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookEndpoint> {
+    let plain = NativeFormat(config.events.wanted(&config.channels.private_prefix));
+    let format: Arc<dyn WebhookFormat> = Arc::new(plain);
+    let general = (&config.events.hook, format, None);
+    let no_events = LocalEvents::default();
+    let apps = config.pusher.apps.0.iter().zip(pusher_apps(config, &no_events));
+    let webhooks = apps.flat_map(|(app, pusher_app)| {
+        let pusher_app = Arc::new(pusher_app);
+        let format =
+            |kinds| Arc::new(PusherFormat::new(pusher_app.clone(), kinds, app.webman_names)) as _;
         let id = Some(Arc::from(&*app.id));
-        let apart = app.user_webhooks.get().is_some();
-        let kinds = if apart { WebhookKinds::Channels } else { WebhookKinds::All };
-        let users = (&app.user_webhooks, form(WebhookKinds::Users), None);
-        [(&app.webhooks, form(kinds), id), users]
+        let has_user_webhooks = app.user_webhooks.get().is_some();
+        let kinds = if has_user_webhooks { WebhookKinds::Channels } else { WebhookKinds::All };
+        let users = (&app.user_webhooks, format(WebhookKinds::Users), None);
+        [(&app.webhooks, format(kinds), id), users]
     });
     let all = [general].into_iter().chain(webhooks);
-    let told = all.filter_map(|(hook, form, reports)| {
-        Some(Recipient { backend: hooks.of(hook)?.clone(), form, reports })
+    let configured = all.filter_map(|(hook, format, local_events)| {
+        Some(WebhookEndpoint {
+            backend: hooks.get(hook)?.clone(),
+            format,
+            local_queue: local_events,
+        })
     });
-    told.collect()
+    configured.collect()
 }
 
-pub(super) fn degraded(config: &Config) -> Degraded {
+pub(super) fn degraded_policy(config: &Config) -> DegradedPolicy {
     match config.degraded {
-        config::DegradedMode::Half => Degraded::Half,
-        config::DegradedMode::Refuse => Degraded::Refuse,
-        config::DegradedMode::Accept => Degraded::Accept,
+        config::DegradedMode::Half => DegradedPolicy::Half,
+        config::DegradedMode::Refuse => DegradedPolicy::Refuse,
+        config::DegradedMode::Accept => DegradedPolicy::Accept,
     }
 }

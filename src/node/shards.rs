@@ -8,7 +8,7 @@ pub(super) struct ShardMailboxes(Vec<ShardSender>);
 
 impl ShardMailboxes {
     /// The shards that serve clients have the first ids, from 0 on.
-    pub(super) fn of_clients(n: u16) -> (Self, Vec<ShardReceiver>) {
+    pub(super) fn for_clients(n: u16) -> (Self, Vec<ShardReceiver>) {
         let (senders, mailboxes) = gateway::shards(usize::from(n));
         (Self(senders), mailboxes)
     }
@@ -22,7 +22,7 @@ impl ShardMailboxes {
     }
 
     /// For the engine, which looks them up by their ids.
-    pub(super) fn in_order(self) -> Vec<ShardSender> {
+    pub(super) fn into_senders(self) -> Vec<ShardSender> {
         self.0
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// A second SIGTERM within this time counts as the first one: systemd sends two to a service with an
 /// `ExecStop`, and a container's init may pass on one that the node got already.
-const SAME_REQUEST: Duration = Duration::from_secs(2);
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(2);
 
 /// See the module.
 #[derive(Debug)]
@@ -16,12 +16,12 @@ pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
-    stops: Stops,
+    stop_tracker: StopTracker,
 }
 
 /// The request that a signal makes of a running node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wish {
+pub(super) enum SignalRequest {
     Leave,
     Reload,
 }
@@ -35,17 +35,17 @@ enum StopSignal {
 
 /// The first signal to stop that came.
 #[derive(Debug, Default)]
-struct Stops(Option<(StopSignal, Instant)>);
+struct StopTracker(Option<(StopSignal, Instant)>);
 
-impl Stops {
+impl StopTracker {
     /// Notes a signal. Returns whether it is a second request, and not the first one or a repetition of it.
-    fn is_second(&mut self, stop: StopSignal, now: Instant) -> bool {
+    fn record_is_second(&mut self, stop: StopSignal, now: Instant) -> bool {
         let Some((first, at)) = self.0 else {
             self.0 = Some((stop, now));
             return false;
         };
         let is_same = (first, stop) == (StopSignal::Terminate, StopSignal::Terminate);
-        !is_same || now.duration_since(at) >= SAME_REQUEST
+        !is_same || now.duration_since(at) >= DUPLICATE_WINDOW
     }
 }
 
@@ -56,38 +56,38 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
-            stops: Stops::default(),
+            stop_tracker: StopTracker::default(),
         })
     }
 
     /// Waits for the next signal. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Wish {
+    pub(super) async fn next(&mut self) -> SignalRequest {
         tokio::select! {
-            stop = stop(&mut self.terminate, &mut self.interrupt) => {
-                self.stops.is_second(stop, Instant::now());
-                Wish::Leave
+            stop = recv_stop(&mut self.terminate, &mut self.interrupt) => {
+                self.stop_tracker.record_is_second(stop, Instant::now());
+                SignalRequest::Leave
             }
-            _ = self.hangup.recv() => Wish::Reload,
+            _ = self.hangup.recv() => SignalRequest::Reload,
         }
     }
 
     /// Waits until a node that hasn't started yet is asked to end.
-    pub(super) async fn first_stop(&mut self) {
-        while self.next().await != Wish::Leave {}
+    pub(super) async fn wait_for_stop(&mut self) {
+        while self.next().await != SignalRequest::Leave {}
     }
 
     /// Waits until a node that leaves is asked once more to end.
-    pub(super) async fn second_stop(mut self) {
+    pub(super) async fn wait_for_second_stop(mut self) {
         loop {
-            let stop = stop(&mut self.terminate, &mut self.interrupt).await;
-            if self.stops.is_second(stop, Instant::now()) {
+            let stop = recv_stop(&mut self.terminate, &mut self.interrupt).await;
+            if self.stop_tracker.record_is_second(stop, Instant::now()) {
                 return;
             }
         }
     }
 }
 
-async fn stop(terminate: &mut Signal, interrupt: &mut Signal) -> StopSignal {
+async fn recv_stop(terminate: &mut Signal, interrupt: &mut Signal) -> StopSignal {
     tokio::select! {
         _ = terminate.recv() => StopSignal::Terminate,
         _ = interrupt.recv() => StopSignal::Interrupt,
@@ -100,13 +100,13 @@ mod tests {
 
     /// Whether the last of these signals, each with its time in milliseconds, counts as a second request.
     fn is_second(signals: &[(StopSignal, u64)]) -> bool {
-        let (mut stops, start) = (Stops::default(), Instant::now());
-        let each = signals.iter().map(|(stop, at)| (*stop, start + Duration::from_millis(*at)));
-        each.fold(false, |_, (stop, at)| stops.is_second(stop, at))
+        let (mut stop_tracker, start) = (StopTracker::default(), Instant::now());
+        let timed = signals.iter().map(|(stop, at)| (*stop, start + Duration::from_millis(*at)));
+        timed.fold(false, |_, (stop, at)| stop_tracker.record_is_second(stop, at))
     }
 
     #[test]
-    fn a_service_manager_may_repeat_its_request_and_a_person_means_it() {
+    fn only_a_quickly_repeated_sigterm_counts_as_a_duplicate() {
         use StopSignal::{Interrupt, Terminate};
         assert!(!is_second(&[(Terminate, 0)]));
         assert!(!is_second(&[(Terminate, 0), (Terminate, 1_999)]));

@@ -15,42 +15,46 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::net::UnixDatagram;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::delivery::event::CoreStatus;
-use crate::upkeep::vitals::Vitals;
+use crate::delivery::event::StateMachineStatus;
+use crate::maintenance::service_status::ServiceStatus;
 
 /// How long a message may wait while systemd is busy.
-const TELL_TIMEOUT: Duration = Duration::from_secs(1);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two looks at a node that isn't ready yet.
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The same, once it is ready.
-const READY_PAUSE: Duration = Duration::from_secs(5);
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Signs of life within the time that systemd allows for one. One or two may come late.
-const SIGNS: u32 = 4;
+const PINGS_PER_WATCHDOG_TIMEOUT: u32 = 4;
 
 /// The service manager that started this process, if it wants to be told.
 #[derive(Debug)]
-pub(super) struct Service {
+pub(super) struct SystemdNotifier {
     socket: Option<UnixDatagram>,
     /// How long systemd waits for a sign of life.
-    watchdog: Option<Duration>,
+    watchdog_timeout: Option<Duration>,
     ready: AtomicBool,
 }
 
-impl Service {
+impl SystemdNotifier {
     /// The service manager that the environment names. Needs a Tokio runtime.
-    pub(super) fn find(variable: impl Fn(&str) -> Option<OsString>) -> Self {
-        let socket = variable("NOTIFY_SOCKET").filter(|name| !name.is_empty()).and_then(|name| {
+    pub(super) fn from_env(get_env: impl Fn(&str) -> Option<OsString>) -> Self {
+        let socket = get_env("NOTIFY_SOCKET").filter(|name| !name.is_empty()).and_then(|name| {
             let socket = connect(&name);
             // The node runs as well without it. But systemd may end it, because it never hears that it is ready.
             socket.inspect_err(|error| tracing::warn!(?name, %error, "service.unreachable")).ok()
         });
-        Self { socket, watchdog: watchdog(variable), ready: AtomicBool::new(false) }
+        Self {
+            socket,
+            watchdog_timeout: read_watchdog_timeout(get_env),
+            ready: AtomicBool::new(false),
+        }
     }
 
     /// Tells how the node is until the task is aborted.
-    pub(super) async fn report(self: Arc<Self>, node: Vitals) {
+    pub(super) async fn run(self: Arc<Self>, vitals: ServiceStatus) {
         if self.socket.is_some() {
-            tokio::join!(self.show(&node), self.give_signs(&node.engine));
+            tokio::join!(self.report_status(&vitals), self.ping_watchdog(&vitals.engine));
         }
     }
 
@@ -61,61 +65,61 @@ impl Service {
         if ready {
             let now = clock_gettime(ClockId::Monotonic);
             let now_us = now.tv_sec * 1_000_000 + now.tv_nsec / 1_000;
-            self.tell(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}")).await;
+            self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}")).await;
         }
         work.await;
         if ready {
-            self.tell("READY=1").await;
+            self.notify("READY=1").await;
         }
     }
 
     /// Tells that the node leaves.
     pub(super) async fn stopping(&self) {
-        self.tell("STOPPING=1").await;
+        self.notify("STOPPING=1").await;
     }
 
     /// Tells when the node is ready, and what it does in a line for people.
-    async fn show(&self, node: &Vitals) {
-        let (began, mut shown) = (Instant::now(), String::new());
+    async fn report_status(&self, vitals: &ServiceStatus) {
+        let (started_at, mut last_status) = (Instant::now(), String::new());
         loop {
-            let (ready, status) = node.look().await;
+            let (ready, status) = vitals.check().await;
             let becomes_ready = !self.ready.load(Ordering::Relaxed)
-                && (ready || began.elapsed() >= node.patience());
-            if becomes_ready || status != shown {
-                let first = if becomes_ready { "READY=1\n" } else { "" };
-                let told = self.tell(&format!("{first}STATUS={status}")).await;
-                self.ready.fetch_or(becomes_ready && told, Ordering::Relaxed);
-                shown = status;
+                && (ready || started_at.elapsed() >= vitals.startup_timeout());
+            if becomes_ready || status != last_status {
+                let prefix = if becomes_ready { "READY=1\n" } else { "" };
+                let sent = self.notify(&format!("{prefix}STATUS={status}")).await;
+                self.ready.fetch_or(becomes_ready && sent, Ordering::Relaxed);
+                last_status = status;
             }
-            sleep(if ready { READY_PAUSE } else { LOOK_PAUSE }).await;
+            sleep(if ready { READY_POLL_INTERVAL } else { STARTUP_POLL_INTERVAL }).await;
         }
     }
 
     /// Gives signs of life as long as the engine gives some.
-    async fn give_signs(&self, engine: &ArcSwap<CoreStatus>) {
-        let Some(watchdog) = self.watchdog else { return };
-        let mut look = interval(watchdog / SIGNS);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    async fn ping_watchdog(&self, engine: &ArcSwap<StateMachineStatus>) {
+        let Some(watchdog) = self.watchdog_timeout else { return };
+        let mut ticker = interval(watchdog / PINGS_PER_WATCHDOG_TIMEOUT);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut before = engine.load_full();
         loop {
-            look.tick().await;
+            ticker.tick().await;
             // The engine stores a new status some times a second.
             let now = engine.load_full();
             if !Arc::ptr_eq(&before, &now) {
-                self.tell("WATCHDOG=1").await;
+                self.notify("WATCHDOG=1").await;
             }
             before = now;
         }
     }
 
     /// Sends a message. Returns whether systemd has it.
-    async fn tell(&self, message: &str) -> bool {
+    async fn notify(&self, message: &str) -> bool {
         let Some(socket) = &self.socket else { return false };
-        let sent = timeout(TELL_TIMEOUT, socket.send(message.as_bytes())).await;
+        let sent = timeout(NOTIFY_TIMEOUT, socket.send(message.as_bytes())).await;
         let error = match sent {
             Ok(Ok(_)) => return true,
             Ok(Err(error)) => error,
-            Err(late) => late.into(),
+            Err(elapsed) => elapsed.into(),
         };
         tracing::debug!(message, %error, "service.not_told");
         false
@@ -136,8 +140,8 @@ fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
 }
 
 /// How long systemd waits for a sign of life of this process; `None` if it doesn't.
-fn watchdog(variable: impl Fn(&str) -> Option<OsString>) -> Option<Duration> {
-    let number = |name| variable(name)?.to_str()?.parse::<u64>().ok();
+fn read_watchdog_timeout(get_env: impl Fn(&str) -> Option<OsString>) -> Option<Duration> {
+    let number = |name| get_env(name)?.to_str()?.parse::<u64>().ok();
     // The variables may be meant for the process that started this one.
     if number("WATCHDOG_PID").is_some_and(|pid| pid != u64::from(std::process::id())) {
         return None;

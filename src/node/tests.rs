@@ -4,20 +4,20 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::*;
-use crate::config::{LinkTls, MeshListen, SecretText};
+use crate::config::{LinkTls, MeshListen, SecretString};
 use crate::gateway::Threads;
 use crate::peers::{NodeCredentials, OperatorPem, SERVER_NAME, Secret};
-use authority::Authority;
+use ca::TestCa;
 
-#[path = "../peers/tests/authority.rs"]
-mod authority;
+#[path = "../peers/tests/ca.rs"]
+mod ca;
 
 /// Longer than anything here takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 /// The configuration of a node alone, on ports that the kernel chooses.
-fn alone(name: &str) -> Config {
+fn standalone_config(name: &str) -> Config {
     let mut config = Config {
         name: name.parse().expect("a legal name"),
         listen: ([127, 0, 0, 1], 0).into(),
@@ -29,28 +29,28 @@ fn alone(name: &str) -> Config {
 }
 
 /// A node of a cluster whose certificates are in files.
-fn with_files(name: &str, tls: LinkTls) -> Config {
+fn cluster_config(name: &str, tls: LinkTls) -> Config {
     Config {
-        secret: Some(SecretText::new(SECRET)),
+        secret: Some(SecretString::new(SECRET)),
         mesh_listen: Some(MeshListen(([127, 0, 0, 1], 0).into())),
         tls,
-        ..alone(name)
+        ..standalone_config(name)
     }
 }
 
 /// Writes the certificate files that an operator makes for a node.
-fn files(folder: &Path, authority: &Authority, name: &str) -> LinkTls {
+fn write_certificates(dir: &Path, ca: &TestCa, name: &str) -> LinkTls {
     let secret = Secret::parse(SECRET).expect("a secret");
-    let pem = authority.credentials(name, true, &secret).operator.expect("an operator's files");
+    let pem = ca.credentials(name, true, &secret).operator.expect("an operator's files");
     let write = |kind: &str, text: Vec<u8>| -> Option<PathBuf> {
-        let path = folder.join(format!("{name}.{kind}"));
+        let path = dir.join(format!("{name}.{kind}"));
         std::fs::write(&path, text).expect("a writable folder");
         Some(path)
     };
     LinkTls { ca: write("ca", pem.ca), cert: write("cert", pem.cert), key: write("key", pem.key) }
 }
 
-async fn error_of(config: Config) -> String {
+async fn startup_error(config: Config) -> String {
     let environment = Environment::bind(&config).expect("free ports");
     let Err(error) = Node::start(config, environment).await else { panic!("it started") };
     format!("{error:#}")
@@ -62,12 +62,12 @@ async fn nodes_link_with_certificates_from_files() {
 }
 
 async fn link_with_certificates_from_files() {
-    let (folder, authority) = (TempDir::new().expect("a folder"), Authority::new());
-    let first = with_files("n1", files(folder.path(), &authority, "n1"));
+    let (dir, ca) = (TempDir::new().expect("a folder"), TestCa::new());
+    let first = cluster_config("n1", write_certificates(dir.path(), &ca, "n1"));
     let environment = Environment::bind(&first).expect("free ports");
     let seed = environment.mesh.as_ref().expect("a mesh").advertise;
     let first = Node::start(first, environment).await.expect("a node");
-    let mut second = with_files("n2", files(folder.path(), &authority, "n2"));
+    let mut second = cluster_config("n2", write_certificates(dir.path(), &ca, "n2"));
     second.join = vec![seed.to_string().parse().expect("an address")];
     // This node runs on this thread alone.
     second.client.shards = 1;
@@ -75,7 +75,7 @@ async fn link_with_certificates_from_files() {
     let second = Node::start(second, environment).await.expect("a node");
     for (node, other) in [(&first, "n2"), (&second, "n1")] {
         let mut linked = node.peers.as_ref().expect("a mesh").linked();
-        let seen = timeout(PATIENCE, linked.wait_for(|linked| !linked.is_empty())).await;
+        let seen = timeout(TEST_TIMEOUT, linked.wait_for(|linked| !linked.is_empty())).await;
         let linked = seen.expect("a link in time").expect("a node that lives");
         assert_eq!(linked[0].name.as_str(), other);
     }
@@ -84,28 +84,28 @@ async fn link_with_certificates_from_files() {
 }
 
 #[tokio::test]
-async fn files_that_do_not_fit_a_node_keep_it_from_starting() {
-    let (folder, authority) = (TempDir::new().expect("a folder"), Authority::new());
-    let of_another = files(folder.path(), &authority, "n2");
-    let missing = LinkTls { key: Some("/nonexistent/key".into()), ..of_another.clone() };
-    let error = error_of(with_files("n1", of_another)).await;
+async fn mismatched_or_missing_certificate_files_prevent_startup() {
+    let (dir, ca) = (TempDir::new().expect("a folder"), TestCa::new());
+    let other_node_tls = write_certificates(dir.path(), &ca, "n2");
+    let missing = LinkTls { key: Some("/nonexistent/key".into()), ..other_node_tls.clone() };
+    let error = startup_error(cluster_config("n1", other_node_tls)).await;
     assert_eq!(error, r#"`tls.cert` is for node "n2", this node is named "n1""#);
-    let error = error_of(with_files("n2", missing)).await;
+    let error = startup_error(cluster_config("n2", missing)).await;
     assert!(error.starts_with("`tls.key`: cannot read /nonexistent/key"), "{error}");
 }
 
 #[tokio::test]
-async fn a_node_whose_core_takes_nothing_leaves_in_time() {
-    const WITHIN: Duration = Duration::from_secs(2);
-    let config = alone("n1");
+async fn a_node_with_a_stuck_engine_drains_in_time() {
+    const TIME_LIMIT: Duration = Duration::from_secs(2);
+    let config = standalone_config("n1");
     let environment = Environment::bind(&config).expect("free ports");
-    let environment = Environment { threads: Threads::Own, ..environment };
+    let environment = Environment { threads: Threads::Dedicated, ..environment };
     let mut node = Node::start(config, environment).await.expect("a node");
-    let (stuck, _unread) = CoreSender::channel();
+    let (stuck, _unread) = EngineSender::channel();
     while stuck.try_push(Event::Leave).is_ok() {}
-    node.core = stuck;
-    let started = Instant::now();
-    let left = timeout(PATIENCE, node.drain(WITHIN)).await.expect("an end");
-    left.expect("it has no disk");
-    crate::timing::assert_within(WITHIN, started.elapsed(), "the drain");
+    node.engine = stuck;
+    let started_at = Instant::now();
+    let result = timeout(TEST_TIMEOUT, node.drain(TIME_LIMIT)).await.expect("an end");
+    result.expect("it has no disk");
+    crate::timing::assert_within(TIME_LIMIT, started_at.elapsed(), "the drain");
 }

@@ -13,23 +13,23 @@ use tokio::time::sleep;
 
 use crate::config::Config;
 use crate::config::secret::masked_url;
-use crate::log::Causes;
+use crate::log::LogRateLimiter;
 use crate::protocol::ids::{NodeId, NodeName};
 use crate::protocol::time::WallClock;
-use crate::traces::{Lost, SpanKind, TraceSpan, Tracer};
-use crate::trust::{agent, in_words};
+use crate::root_cas::{explain_error, http_agent};
+use crate::traces::{LostSpans, SpanKind, TraceSpan, Tracer};
 
 /// Most spans in a request.
-const SPANS_AT_ONCE: usize = 512;
+const BATCH_SPANS_MAX: usize = 512;
 /// How long the first span of a request waits for others.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How long the collector may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often spans are sent that a busy collector wants later.
-const BUSY_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 /// The pause before that, if the collector names none, and the longest one.
-const BUSY_PAUSE: Duration = Duration::from_secs(1);
-const BUSY_PAUSE_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The tracer of a node, and the task that sends its spans, if there is a collector.
 pub(super) fn start(
@@ -40,29 +40,36 @@ pub(super) fn start(
     let Some(url) = config.traces.url.clone() else { return (Tracer::default(), None) };
     let (tracer, spans) = Tracer::new(config.traces.one_in, (node.incarnation, config.slots), wall);
     let lost = tracer.lost().unwrap_or_default();
-    (tracer, Some(send(spans, url, node.name.clone(), lost)))
+    (tracer, Some(export_loop(spans, url, node.name.clone(), lost)))
 }
 
 /// Sends what comes, until no tracer is left. What a collector doesn't take is lost.
-async fn send(mut spans: mpsc::Receiver<TraceSpan>, url: String, node: NodeName, lost: Lost) {
-    let (mut batch, mut untold, mut causes) = (Vec::new(), 0, Causes::default());
-    while spans.recv_many(&mut batch, SPANS_AT_ONCE).await > 0 {
-        sleep(GATHER).await;
+async fn export_loop(
+    mut spans: mpsc::Receiver<TraceSpan>,
+    url: String,
+    node: NodeName,
+    lost: LostSpans,
+) {
+    let (mut batch, mut unlogged, mut log_limiter) = (Vec::new(), 0, LogRateLimiter::default());
+    while spans.recv_many(&mut batch, BATCH_SPANS_MAX).await > 0 {
+        sleep(BATCH_DELAY).await;
         while let Some(span) =
-            (batch.len() < SPANS_AT_ONCE).then(|| spans.try_recv().ok()).flatten()
+            (batch.len() < BATCH_SPANS_MAX).then(|| spans.try_recv().ok()).flatten()
         {
             batch.push(span);
         }
-        let body = Arc::new(body(&node, &batch));
+        let body = Arc::new(request_body(&node, &batch));
         let count = batch.drain(..).len() as u64;
-        let Err(ExportFailure { spans, error }) = deliver(&url, body).await else { continue };
+        let Err(ExportFailure { spans, error }) = export_with_retries(&url, body).await else {
+            continue;
+        };
         // A collector that answers sensibly rejects no more than it got.
         let refused = spans.unwrap_or(count).min(count);
         lost.fetch_add(refused, Ordering::Relaxed);
-        untold += refused;
+        unlogged += refused;
         let error = format!("{error:#}");
-        if causes.note(&error).is_some() {
-            tracing::warn!(spans = std::mem::take(&mut untold), %error, "traces.not_sent");
+        if log_limiter.record(&error).is_some() {
+            tracing::warn!(spans = std::mem::take(&mut unlogged), %error, "traces.not_sent");
         }
     }
 }
@@ -75,27 +82,27 @@ struct ExportFailure {
 }
 
 /// Sends spans, again if the collector is busy.
-async fn deliver(url: &str, body: Arc<Value>) -> Result<(), ExportFailure> {
-    for _ in 0..BUSY_MAX {
-        match ask(url, &body).await? {
-            Some(pause) => sleep(pause).await,
+async fn export_with_retries(url: &str, body: Arc<Value>) -> Result<(), ExportFailure> {
+    for _ in 0..ATTEMPTS_MAX {
+        match export_once(url, &body).await? {
+            Some(delay) => sleep(delay).await,
             None => return Ok(()),
         }
     }
-    let error = anyhow!("{} has been busy {BUSY_MAX} times", masked_url(url));
+    let error = anyhow!("{} has been busy {ATTEMPTS_MAX} times", masked_url(url));
     Err(ExportFailure { spans: None, error })
 }
 
 /// Sends spans once. Returns the pause that a busy collector asks for.
-async fn ask(url: &str, body: &Arc<Value>) -> Result<Option<Duration>, ExportFailure> {
+async fn export_once(url: &str, body: &Arc<Value>) -> Result<Option<Duration>, ExportFailure> {
     let (to, body) = (url.to_owned(), body.clone());
-    let asked = spawn_blocking(move || post(&to, &body)).await;
-    let asked = asked.map_err(anyhow::Error::from).flatten();
-    let answer = asked.map_err(|error| ExportFailure { spans: None, error })?;
-    match answer {
-        CollectorAnswer::Busy(pause) => Ok(Some(pause)),
-        CollectorAnswer::Taken(PartialSuccess { rejected: 0, .. }) => Ok(None),
-        CollectorAnswer::Taken(PartialSuccess { rejected, reason }) => {
+    let result = spawn_blocking(move || post(&to, &body)).await;
+    let result = result.map_err(anyhow::Error::from).flatten();
+    let response = result.map_err(|error| ExportFailure { spans: None, error })?;
+    match response {
+        CollectorResponse::Busy(delay) => Ok(Some(delay)),
+        CollectorResponse::Accepted(PartialSuccess { rejected: 0, .. }) => Ok(None),
+        CollectorResponse::Accepted(PartialSuccess { rejected, reason }) => {
             let error = anyhow!("{} rejects spans: {reason}", masked_url(url));
             Err(ExportFailure { spans: Some(rejected), error })
         }
@@ -103,8 +110,8 @@ async fn ask(url: &str, body: &Arc<Value>) -> Result<Option<Duration>, ExportFai
 }
 
 /// What a collector says.
-enum CollectorAnswer {
-    Taken(PartialSuccess),
+enum CollectorResponse {
+    Accepted(PartialSuccess),
     /// It wants the same spans again after this time.
     Busy(Duration),
 }
@@ -113,29 +120,29 @@ enum CollectorAnswer {
 #[derive(Deserialize, Default)]
 struct PartialSuccess {
     /// JSON has numbers of 64 bits as strings; some collectors send a number.
-    #[serde(rename = "rejectedSpans", default, deserialize_with = "number")]
+    #[serde(rename = "rejectedSpans", default, deserialize_with = "deserialize_u64")]
     rejected: u64,
     #[serde(rename = "errorMessage", default)]
     reason: String,
 }
 
-fn number<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+fn deserialize_u64<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     let value = Value::deserialize(input)?;
     Ok(value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or(0))
 }
 
-fn post(url: &str, body: &Value) -> anyhow::Result<CollectorAnswer> {
-    let request = agent(url, TIMEOUT)?.post(url);
-    let mut answer = request
+fn post(url: &str, body: &Value) -> anyhow::Result<CollectorResponse> {
+    let request = http_agent(url, TIMEOUT)?.post(url);
+    let mut response = request
         .send_json(body)
-        .map_err(in_words)
+        .map_err(explain_error)
         .with_context(|| format!("{} doesn't answer", masked_url(url)))?;
-    let status = answer.status();
+    let status = response.status();
     if [429, 502, 503, 504].contains(&status.as_u16()) {
-        let pause =
-            answer.headers().get("retry-after").and_then(|it| it.to_str().ok()?.parse().ok());
-        return Ok(CollectorAnswer::Busy(
-            pause.map_or(BUSY_PAUSE, Duration::from_secs).min(BUSY_PAUSE_MAX),
+        let delay =
+            response.headers().get("retry-after").and_then(|it| it.to_str().ok()?.parse().ok());
+        return Ok(CollectorResponse::Busy(
+            delay.map_or(RETRY_DELAY, Duration::from_secs).min(RETRY_DELAY_MAX),
         ));
     }
     let url = masked_url(url);
@@ -146,34 +153,34 @@ fn post(url: &str, body: &Value) -> anyhow::Result<CollectorAnswer> {
         partial: Option<PartialSuccess>,
     }
     // Many collectors send nothing, and what isn't JSON names no rejected spans.
-    let body: CollectorBody = answer.body_mut().read_json().unwrap_or_default();
-    Ok(CollectorAnswer::Taken(body.partial.unwrap_or_default()))
+    let body: CollectorBody = response.body_mut().read_json().unwrap_or_default();
+    Ok(CollectorResponse::Accepted(body.partial.unwrap_or_default()))
 }
 
-fn body(node: &NodeName, spans: &[TraceSpan]) -> Value {
+fn request_body(node: &NodeName, spans: &[TraceSpan]) -> Value {
     let resource = [("service.name", "orbweb"), ("service.instance.id", node.as_str())];
     json!({ "resourceSpans": [{
         "resource": { "attributes": resource.map(attribute) },
         "scopeSpans": [{
             "scope": { "name": "orbweb", "version": env!("CARGO_PKG_VERSION") },
-            "spans": spans.iter().map(span).collect::<Vec<_>>(),
+            "spans": spans.iter().map(span_json).collect::<Vec<_>>(),
         }],
     }] })
 }
 
-fn span(span: &TraceSpan) -> Value {
+fn span_json(span: &TraceSpan) -> Value {
     // In OTLP's numbers, 2 is a server and 1 a step inside; a status of 2 is an error.
-    let kind = if span.part == SpanKind::Publish { 2 } else { 1 };
+    let kind = if span.kind == SpanKind::Publish { 2 } else { 1 };
     let attributes =
         [("messaging.system", "orbweb"), ("messaging.destination.name", span.channel.as_str())];
     json!({
-        "traceId": format!("{:032x}", span.context.trace),
-        "spanId": format!("{:016x}", span.context.span),
-        "parentSpanId": if span.parent == 0 { String::new() } else { format!("{:016x}", span.parent) },
-        "name": span.part.name(),
+        "traceId": format!("{:032x}", span.context.trace_id),
+        "spanId": format!("{:016x}", span.context.span_id),
+        "parentSpanId": if span.parent_id == 0 { String::new() } else { format!("{:016x}", span.parent_id) },
+        "name": span.kind.name(),
         "kind": kind,
-        "startTimeUnixNano": format!("{}000", span.begun_us),
-        "endTimeUnixNano": format!("{}000", span.ended_us.max(span.begun_us)),
+        "startTimeUnixNano": format!("{}000", span.start_us),
+        "endTimeUnixNano": format!("{}000", span.end_us.max(span.start_us)),
         "attributes": attributes.map(attribute),
         "status": if span.failed { json!({ "code": 2 }) } else { json!({}) },
     })

@@ -7,87 +7,89 @@ use axum::extract::Request;
 use axum::middleware::map_request;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 
-use super::certificates::clients::{self, SecondsLeft};
+use super::certificates::clients::{self, CertificateExpiryMetrics};
 use super::clock::Clocks;
+use super::cluster::{self, LocalMember, join};
+use super::context::{LocalNodeContext, PendingQueries};
 use super::environment::{Environment, MeshSockets};
-use super::facts::{Inspections, LocalFacts};
+use super::forwarder::{Forwarder, InboundHandlers};
 use super::gatewayworker::GatewayWorkerSetup;
-use super::informant::Informant;
-use super::neighbours::Neighbours;
 use super::outbox::{OutboxReader, outbox_settings};
-use super::place::{self, Me, join};
-use super::ports::{PortParts, PortSockets, redis_addresses};
-use super::post::{Letterboxes, Post};
+use super::port_probe::PortProbe;
+use super::ports::{PortDependencies, PortSockets, redis_addresses};
+use super::query_handler::QueryHandler;
 use super::self_check::SelfCheck;
-use super::settings::{BackendContacts, gateway_config, pusher_apps, recipients, settings};
+use super::settings::{
+    BackendHandles, gateway_config, pusher_apps, state_machine_settings, webhook_recipients,
+};
 use super::shards::ShardMailboxes;
-use super::started::Started;
+use super::task_set::TaskSet;
 use super::traces;
-use super::{Node, fatal};
+use super::{Node, cluster_refusal_error};
 use crate::api::admin::{CallerAddress, page_router};
-use crate::api::{Api, ApiCores, ApiMetrics, NodeFacts, admin_router, client_router};
+use crate::api::{Api, ApiMetrics, EngineAccess, NodeContext, admin_router, client_router};
 use crate::bus::{Bus, BusMetrics};
 use crate::config::Config;
+use crate::data_dir::cluster_clock::ClusterClock;
 use crate::data_dir::health::HealthMetrics;
-use crate::data_dir::lived::Lived;
-use crate::delivery::core::Core;
-use crate::delivery::event::{CoreStatus, Event};
-use crate::engine::{Engine, LinkNews, Progress, Visitor};
+use crate::delivery::event::{Event, StateMachineStatus};
+use crate::delivery::state_machine::StateMachine;
+use crate::engine::{Engine, EngineHandle, LinkNotification, Progress};
 use crate::gateway::socket::Listener;
 use crate::gateway::socket::tls::Certificate;
-use crate::gateway::{ClientAddress, Gateway, GatewayConfig, PostedCommands, Routes};
+use crate::gateway::{ClientAddress, ForwardedCommands, Gateway, GatewayConfig, Routes};
 use crate::gatewayworker::GatewayWorker;
-use crate::hooks::news::{self, BATCHES_MAX, Reports};
+use crate::hooks::webhooks::{self, BATCHES_MAX, LocalEvents};
 use crate::hooks::{HookStats, Hooks};
-use crate::mailbox::{CoreSender, ShardReceiver, SharedCore};
+use crate::mailbox::{EngineSender, ShardReceiver, SharedStateMachine};
+use crate::maintenance::event_log::{self, EventLog};
+use crate::maintenance::memory_monitor::MemoryMonitor;
+use crate::maintenance::persistence::Persistence;
+use crate::maintenance::restart_quorum::StableMembership;
+use crate::maintenance::stats_collector::StatsCollector;
+use crate::maintenance::token_keys::JwksKeys;
 use crate::membership::Membership;
-use crate::memory::Memory;
+use crate::memory::MemoryBudget;
 use crate::outbox_table;
-use crate::ownership::outlook::Outlook;
+use crate::ownership::state::ClusterState;
 use crate::peers::{PeerEvent, Peers};
-use crate::ports::{PortRules, Ports};
+use crate::ports::{PortSettings, Ports};
 use crate::protocol::backend::EventBatch;
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::time::Millis;
 use crate::pusher::{self, Apps};
-use crate::store::{Outage, OwnValues, Store};
+use crate::store::{LocalReader, Outage, Store};
 use crate::traces::Tracer;
-use crate::upkeep::chronicle::{self, Chronicle};
-use crate::upkeep::data::Data;
-use crate::upkeep::enough::Stable;
-use crate::upkeep::memory_watch::MemoryWatch;
-use crate::upkeep::surveyor::Surveyor;
-use crate::upkeep::token_keys::PublishedKeys;
 
 /// Maximum number of questions and news from links that wait for the node. Most are commands of clients, which
 /// the node hands on at once.
-const NEWS_LEN: usize = 8_192;
+const NOTIFICATIONS_LEN: usize = 8_192;
 
 /// Work on the cores that isn't an event.
-type Visits = mpsc::Receiver<Box<dyn FnOnce(&mut Core, Millis) + Send>>;
+type EngineCalls = mpsc::Receiver<Box<dyn FnOnce(&mut StateMachine, Millis) + Send>>;
 
 /// The values that many parts of a node need.
-pub(super) struct Ground {
+pub(super) struct SharedHandles {
     pub(super) config: Config,
     pub(super) id: NodeId,
     /// The URL for clients that others are told.
     pub(super) client_url: String,
     pub(super) clocks: Clocks,
-    pub(super) memory: Memory,
-    pub(super) core: CoreSender,
+    pub(super) memory: MemoryBudget,
+    pub(super) engine: EngineSender,
     /// Carries messages between processes.
     pub(super) bus: Bus,
     /// Takes what links bring that isn't for the cores.
-    pub(super) news: mpsc::Sender<LinkNews>,
-    pub(super) status: Arc<ArcSwap<CoreStatus>>,
-    pub(super) outlook: Arc<ArcSwap<Outlook>>,
+    pub(super) notifications: mpsc::Sender<LinkNotification>,
+    pub(super) status: Arc<ArcSwap<StateMachineStatus>>,
+    pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
     pub(super) outage: Arc<Outage>,
     /// The age of the cluster.
-    pub(super) lived: Arc<Lived>,
-    pub(super) stable: Arc<Stable>,
+    pub(super) cluster_clock: Arc<ClusterClock>,
+    pub(super) stable_membership: Arc<StableMembership>,
     /// Wakes the task that writes to the disk.
-    disk: Arc<Notify>,
+    disk_wakeup: Arc<Notify>,
     pub(super) tracer: Tracer,
 }
 
@@ -95,220 +97,281 @@ pub(super) async fn start<L: Listener>(
     config: Config,
     environment: Environment<L>,
 ) -> anyhow::Result<Node<L>> {
-    let Environment { listener, admin, bound, mesh, files, clocks, threads, tasks, storage } =
-        environment;
-    let mut tasks = Started::by(tasks);
-    let (core, mailbox) = CoreSender::channel();
-    let (news, news_in) = mpsc::channel(NEWS_LEN);
+    let Environment {
+        listener,
+        admin,
+        local_address,
+        mesh,
+        client_files_max,
+        clocks,
+        threads,
+        tasks,
+        storage,
+    } = environment;
+    let mut tasks = TaskSet::new(tasks);
+    let (engine, mailbox) = EngineSender::channel();
+    let (notifications, notifications_rx) = mpsc::channel(NOTIFICATIONS_LEN);
     let id = NodeId { name: config.name.clone(), incarnation: Incarnation(rand::random()) };
     let (tracer, spans) = traces::start(&config, &id, clocks.wall);
-    if let Some(sending) = spans {
-        tasks.part("traces", sending);
+    if let Some(exporter) = spans {
+        tasks.spawn_critical("traces", exporter);
     }
-    let memory = Memory::of_process(config.memory_max.map(|size| size.0));
-    let ground = Ground {
+    let memory = MemoryBudget::for_process(config.memory_max.map(|size| size.0));
+    let shared = SharedHandles {
         id,
-        client_url: client_url(&config, bound, mesh.as_ref()),
+        client_url: client_url(&config, local_address, mesh.as_ref()),
         clocks,
-        bus: if mesh.is_some() { Bus::in_mesh(memory.clone()) } else { Bus::alone(memory.clone()) },
+        bus: if mesh.is_some() {
+            Bus::clustered(memory.clone())
+        } else {
+            Bus::standalone(memory.clone())
+        },
         memory,
-        core,
-        news,
+        engine,
+        notifications,
         status: Arc::default(),
-        outlook: Arc::default(),
+        cluster_state: Arc::default(),
         outage: Arc::default(),
-        lived: Arc::default(),
-        stable: Arc::default(),
-        disk: Arc::default(),
+        cluster_clock: Arc::default(),
+        stable_membership: Arc::default(),
+        disk_wakeup: Arc::default(),
         tracer,
         config,
     };
-    let Ground { config, id, memory, core, status, outlook, lived, stable, .. } = &ground;
-    let (visitor, visits) = Visitor::new();
-    let (to_cores, age) = ((core.clone(), visitor.clone()), (lived.clone(), stable.clone()));
-    let (data, left) = Data::open((config, storage), to_cores, ground.disk.clone(), age)?.unzip();
+    let SharedHandles {
+        config,
+        id,
+        memory,
+        engine,
+        status,
+        cluster_state,
+        cluster_clock,
+        stable_membership,
+        ..
+    } = &shared;
+    let (engine_handle, calls) = EngineHandle::new();
+    let (engine_access, age) = (
+        (engine.clone(), engine_handle.clone()),
+        (cluster_clock.clone(), stable_membership.clone()),
+    );
+    let (data, loaded_data) =
+        Persistence::open((config, storage), engine_access, shared.disk_wakeup.clone(), age)?
+            .unzip();
     let data = data.map(Arc::new);
 
-    let (mut shards, of_clients) = ShardMailboxes::of_clients(config.client.threads());
-    let (api_shard, answers) = shards.add();
-    let (store_shard, replies) = shards.add();
-    let cores = new_cores(&ground);
-    let own = OwnValues { cores: cores.clone(), clock: clocks.cores };
-    let store =
-        Store::new(core.clone(), Some(own), ground.outage.clone(), store_shard, config.slots);
-    tasks.part("replies of the store", store.clone().read_replies(replies));
-    let sharing = shards.add();
-    let site =
-        GatewayWorkerSetup::bind(&ground, mesh.as_ref().map(|mesh| mesh.advertise), &mut shards)?;
-    let (site, wanted) = site.unzip();
+    let (mut shards, client_mailboxes) = ShardMailboxes::for_clients(config.client.threads());
+    let (api_shard, api_replies) = shards.add();
+    let (store_shard, store_replies) = shards.add();
+    let state_machine = new_state_machine(&shared);
+    let own_values = LocalReader { state_machine: state_machine.clone(), clock: clocks.monotonic };
+    let store = Store::new(
+        engine.clone(),
+        Some(own_values),
+        shared.outage.clone(),
+        store_shard,
+        config.slots,
+    );
+    tasks.spawn_critical("replies of the store", store.clone().read_replies(store_replies));
+    let shared_namespace_shard = shards.add();
+    let gatewayworker_setup =
+        GatewayWorkerSetup::bind(&shared, mesh.as_ref().map(|mesh| mesh.advertise), &mut shards)?;
+    let (gatewayworker_setup, direct_links) = gatewayworker_setup.unzip();
     let port_sockets = PortSockets::bind(config)?;
     let redis = port_sockets.redis_address(config, mesh.as_ref().map(|it| it.advertise.ip()));
-    let me = Me {
-        gatewayworker: site.as_ref().map(GatewayWorkerSetup::address),
-        wanted,
+    let local_member = LocalMember {
+        gatewayworker: gatewayworker_setup.as_ref().map(GatewayWorkerSetup::address),
+        direct_links,
         redis: redis.as_ref().map(ToString::to_string),
-        recovers: left.as_ref().is_some_and(|left| !left.kept.is_empty()),
+        is_recovering: loaded_data
+            .as_ref()
+            .is_some_and(|loaded_data| !loaded_data.on_disk.is_empty()),
     };
-    let (joined, peer_events) = join(&ground, me, mesh, &mut tasks)?;
+    let (joined, peer_events) = join(&shared, local_member, mesh, &mut tasks)?;
     let (peers, membership) = joined.unzip();
 
     let links = (peers.clone(), peer_events);
     let (progress, events) =
-        run_cores(&ground, cores, (mailbox, visits), links, shards, &mut tasks);
+        spawn_engine(&shared, state_machine, (mailbox, calls), links, shards, &mut tasks);
 
-    let inspections = Arc::new(Inspections::default());
+    let pending_queries = Arc::new(PendingQueries::default());
     let certificate = listener.certificate();
-    let self_check = SelfCheck::new(config, files, certificate.clone(), clocks.wall);
+    let self_check = SelfCheck::new(config, client_files_max, certificate.clone(), clocks.wall);
     let self_check = Arc::new(self_check);
     let snapshots = membership.as_ref().map(Membership::snapshots);
-    let others = peers.clone().zip(snapshots);
+    let mesh_handles = peers.clone().zip(snapshots);
     let health = data.as_ref().map(|data| data.health.clone());
-    let facts = LocalFacts::new(&ground, others, inspections.clone(), health, self_check.clone());
-    let facts = Arc::new(facts);
+    let node_context = LocalNodeContext::new(
+        &shared,
+        mesh_handles,
+        pending_queries.clone(),
+        health,
+        self_check.clone(),
+    );
+    let node_context = Arc::new(node_context);
     let (metrics, hook_stats) =
-        register(&facts, &ground.bus, certificate.as_ref(), data.as_deref())?;
+        register_metrics(&node_context, &shared.bus, certificate.as_ref(), data.as_deref())?;
     if let Some(certificate) = &certificate {
-        let renewed = clients::renew(config.client.tls.clone(), certificate.clone());
-        tasks.part("certificate of clients", renewed);
+        let certificate_watcher =
+            clients::watch_files(config.client.tls.clone(), certificate.clone());
+        tasks.spawn_critical("certificate of clients", certificate_watcher);
     }
 
-    let ways = (ApiCores { cores: core.clone(), shard: api_shard, store: store.clone() }, answers);
-    let reports = Reports::default();
-    let telling = BackendContacts { hooks: &hook_stats, reports: &reports };
-    let api = serve_backends(&ground, &facts, metrics, telling, ways, events, &mut tasks)?;
-    super::bus::share(&ground, api.clone(), sharing, &mut tasks);
+    let api_access = (
+        EngineAccess { engine: engine.clone(), shard: api_shard, store: store.clone() },
+        api_replies,
+    );
+    let local_events = LocalEvents::default();
+    let backend_handles = BackendHandles { hooks: &hook_stats, local_events: &local_events };
+    let api = serve_backends(
+        &shared,
+        &node_context,
+        metrics,
+        backend_handles,
+        api_access,
+        events,
+        &mut tasks,
+    )?;
+    super::bus::share_namespace(&shared, api.clone(), shared_namespace_shard, &mut tasks);
 
-    let post = Arc::new(Post::new(id.incarnation, peers.clone(), outlook.clone()));
-    let nodes: Arc<dyn NodeFacts> = facts.clone();
-    let published = Arc::new(PublishedKeys::default());
-    published.set_nodes(&nodes);
-    published.set(published.next(config));
-    let keys = published.keys();
-    let rules = gateway_config(config, id, clocks, files, keys, telling)?;
+    let forwarder = Arc::new(Forwarder::new(id.incarnation, peers.clone(), cluster_state.clone()));
+    let dyn_context: Arc<dyn NodeContext> = node_context.clone();
+    let jwks = Arc::new(JwksKeys::default());
+    jwks.set_peers(&dyn_context);
+    jwks.set(jwks.prepare(config));
+    let keys = jwks.keys();
+    let base_config = gateway_config(config, id, clocks, client_files_max, keys, backend_handles)?;
     let gateway = Gateway::start(
-        GatewayConfig { memory: memory.clone(), tracer: ground.tracer.clone(), ..rules },
+        GatewayConfig { memory: memory.clone(), tracer: shared.tracer.clone(), ..base_config },
         (listener, admin),
         routes(config, &api.load_full()),
-        (core.clone(), post.clone()),
-        of_clients,
+        (engine.clone(), forwarder.clone()),
+        client_mailboxes,
         threads,
     )?;
-    let ports = Ports::new(PortRules::of(config), memory.clone());
-    let parts = PortParts {
+    let ports = Ports::new(PortSettings::from_config(config), memory.clone());
+    let port_deps = PortDependencies {
         config,
         ports: ports.clone(),
-        facts: nodes.clone(),
+        node_context: dyn_context.clone(),
         memory: memory.clone(),
         store,
-        bus: ground.bus.clone(),
+        bus: shared.bus.clone(),
         wall: clocks.wall,
         redis: redis_addresses(redis, membership.as_ref()),
     };
-    port_sockets.serve(&parts, &mut *facts.registry_mut()?, &mut tasks);
-    let (failures, failures_in) = mpsc::channel(4);
+    port_sockets.serve(&port_deps, &mut *node_context.registry_mut()?, &mut tasks);
+    let (fatal_errors, fatal_errors_rx) = mpsc::channel(4);
     let mut node = Node {
-        core: core.clone(),
+        engine: engine.clone(),
         gateway,
         gatewayworker: None,
         ports,
-        bus: ground.bus.clone(),
+        bus: shared.bus.clone(),
         certificate,
         api,
         membership,
         peers,
         progress,
-        failures: failures_in,
+        fatal_errors: fatal_errors_rx,
         status: status.clone(),
-        facts: nodes,
-        published,
+        context: dyn_context,
+        jwks,
         data,
         hook_stats,
-        reports,
+        local_events,
         self_check,
         tasks,
     };
-    inform(&ground, &mut node, &facts, visitor);
-    if let Some(site) = site {
-        node.gatewayworker = Some(site.serve(&ground, &mut node, post.clone())?);
+    start_diagnostics(&shared, &mut node, &node_context, engine_handle);
+    if let Some(gatewayworker_setup) = gatewayworker_setup {
+        node.gatewayworker =
+            Some(gatewayworker_setup.serve(&shared, &mut node, forwarder.clone())?);
     }
-    let room = node.membership.as_ref().map(Membership::room_setter);
-    let watch = MemoryWatch::new(memory.clone(), node.gateway.stats(), room);
-    node.tasks.part("memory", watch.run());
-    let letterboxes = Letterboxes {
-        gateway: node.gateway.letterbox(),
-        gatewayworker: node.gatewayworker.as_ref().map(GatewayWorker::mailbox),
-        bus: ground.bus.clone(),
+    let set_headroom = node.membership.as_ref().map(Membership::headroom_sender);
+    let memory_monitor = MemoryMonitor::new(memory.clone(), node.gateway.stats(), set_headroom);
+    node.tasks.spawn_critical("memory", memory_monitor.run());
+    let handlers = InboundHandlers {
+        gateway: node.gateway.command_sink(),
+        gatewayworker: node.gatewayworker.as_ref().map(GatewayWorker::envelope_handler),
+        bus: shared.bus.clone(),
     };
-    let heard = hear(news_in, facts, inspections, (post, letterboxes), failures);
-    node.tasks.part("news of links", heard);
-    place::take(&ground, &mut node, left).await?;
-    tracing::info!(node = %id, clients = %bound, "node.listening");
+    let handler_task = handle_link_notifications(
+        notifications_rx,
+        node_context,
+        pending_queries,
+        (forwarder, handlers),
+        fatal_errors,
+    );
+    node.tasks.spawn_critical("news of links", handler_task);
+    cluster::start_serving(&shared, &mut node, loaded_data).await?;
+    tracing::info!(node = %id, clients = %local_address, "node.listening");
     Ok(node)
 }
 
 /// The URL that others are told. On all addresses, they reach the clients' side where they reach the mesh.
-fn client_url(config: &Config, bound: SocketAddr, mesh: Option<&MeshSockets>) -> String {
+fn client_url(config: &Config, local_address: SocketAddr, mesh: Option<&MeshSockets>) -> String {
     config.client_url(match mesh {
-        Some(mesh) if bound.ip().is_unspecified() && config.mesh_advertise.is_none() => {
-            SocketAddr::new(mesh.advertise.ip(), bound.port())
+        Some(mesh) if local_address.ip().is_unspecified() && config.mesh_advertise.is_none() => {
+            SocketAddr::new(mesh.advertise.ip(), local_address.port())
         }
-        _ => bound,
+        _ => local_address,
     })
 }
 
-fn new_cores(Ground { config, id, .. }: &Ground) -> SharedCore {
-    let mut core = Core::new(id.incarnation, settings(config), rand::random());
+fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> SharedStateMachine {
+    let mut state_machine =
+        StateMachine::new(id.incarnation, state_machine_settings(config), rand::random());
     if config.data_dir.is_some() && config.data_sync.is_zero() {
-        core.disk().wait();
+        state_machine.disk().require_sync();
     }
-    core.set_shards(config.client.threads());
-    core.want_events(config.wanted_events());
-    SharedCore::new(core.into())
+    state_machine.set_shards(config.client.threads());
+    state_machine.set_webhook_filter(config.wanted_events());
+    SharedStateMachine::new(state_machine.into())
 }
 
 /// Runs the cores. Returns how far they come, and the events that the operator's backend wants.
-fn run_cores(
-    ground: &Ground,
-    core: SharedCore,
-    (mailbox, visits): (mpsc::Receiver<Event>, Visits),
+fn spawn_engine(
+    shared: &SharedHandles,
+    state_machine: SharedStateMachine,
+    (mailbox, calls): (mpsc::Receiver<Event>, EngineCalls),
     (peers, peer_events): (Option<Peers>, mpsc::Receiver<PeerEvent>),
     shards: ShardMailboxes,
-    tasks: &mut Started,
+    tasks: &mut TaskSet,
 ) -> (watch::Receiver<Progress>, mpsc::Receiver<EventBatch>) {
-    let config = &ground.config;
-    let (progress, progress_in) = watch::channel(Progress::default());
+    let config = &shared.config;
+    let (progress, progress_rx) = watch::channel(Progress::default());
     let (backend, events) = mpsc::channel(BATCHES_MAX);
     let engine = Engine {
-        core,
+        state_machine,
         mailbox,
-        visits,
+        calls,
         peers,
         peer_events,
-        shards: shards.in_order(),
-        news: ground.news.clone(),
-        backend: config.tells_backends().then_some(backend),
-        disk: ground.disk.clone(),
+        shards: shards.into_senders(),
+        notifications: shared.notifications.clone(),
+        webhooks: config.has_webhooks().then_some(backend),
+        disk_writer: shared.disk_wakeup.clone(),
         progress,
-        status: ground.status.clone(),
-        clock: ground.clocks.cores,
-        memory: ground.memory.clone(),
-        tracer: ground.tracer.clone(),
+        status: shared.status.clone(),
+        clock: shared.clocks.monotonic,
+        memory: shared.memory.clone(),
+        tracer: shared.tracer.clone(),
     };
-    tasks.part("engine", engine.run());
-    (progress_in, events)
+    tasks.spawn_critical("engine", engine.run());
+    (progress_rx, events)
 }
 
 /// Registers the metrics of parts that count by themselves.
-fn register(
-    facts: &LocalFacts,
+fn register_metrics(
+    node_context: &LocalNodeContext,
     bus: &Bus,
     certificate: Option<&Arc<Certificate>>,
-    data: Option<&Data>,
+    data: Option<&Persistence>,
 ) -> anyhow::Result<(ApiMetrics, HookStats)> {
-    let mut registry = facts.registry_mut()?;
+    let mut registry = node_context.registry_mut()?;
     registry.register_collector(Box::new(BusMetrics(bus.clone())));
     if let Some(certificate) = certificate {
-        registry.register_collector(Box::new(SecondsLeft(certificate.clone())));
+        registry.register_collector(Box::new(CertificateExpiryMetrics(certificate.clone())));
     }
     if let Some(data) = data {
         registry.register_collector(Box::new(HealthMetrics(data.health.clone())));
@@ -318,85 +381,94 @@ fn register(
 
 /// Answers calls of the API, makes those that a table has, and brings the operator's backend the events that it wants.
 fn serve_backends(
-    ground: &Ground,
-    facts: &Arc<LocalFacts>,
+    shared: &SharedHandles,
+    node_context: &Arc<LocalNodeContext>,
     metrics: ApiMetrics,
-    BackendContacts { hooks: hook_stats, reports }: BackendContacts<'_>,
-    (cores, answers): (ApiCores, ShardReceiver),
+    BackendHandles { hooks: hook_stats, local_events }: BackendHandles<'_>,
+    (api_handles, api_replies): (EngineAccess, ShardReceiver),
     events: mpsc::Receiver<EventBatch>,
-    tasks: &mut Started,
+    tasks: &mut TaskSet,
 ) -> anyhow::Result<Arc<ArcSwap<Api>>> {
-    let Ground { config, id, core, clocks, .. } = ground;
+    let SharedHandles { config, id, engine, clocks, .. } = shared;
     let hooks = Hooks::new(config, hook_stats)?;
-    let recipients = recipients(config, &hooks);
+    let recipients = webhook_recipients(config, &hooks);
     if !recipients.is_empty() {
-        let (reports, core) = (reports.clone(), core.clone());
-        tasks.part("events", news::tell(events, recipients, reports, core, clocks.wall));
+        let (local_events, engine) = (local_events.clone(), engine.clone());
+        tasks.spawn_critical(
+            "events",
+            webhooks::dispatch(events, recipients, local_events, engine, clocks.wall),
+        );
     }
-    let memory = ground.memory.clone();
-    let api = Api::new(config, cores, hooks, facts.clone(), metrics, memory, clocks.wall);
-    tasks.part("answers of the API", api.read_replies(answers));
+    let memory = shared.memory.clone();
+    let api =
+        Api::new(config, api_handles, hooks, node_context.clone(), metrics, memory, clocks.wall);
+    tasks.spawn_critical("answers of the API", api.read_replies(api_replies));
     let api = Arc::new(ArcSwap::new(api));
     if let Some(settings) = outbox_settings(config)? {
-        let reader = OutboxReader::new(id.clone(), &settings, facts.clone(), api.clone());
-        tasks.part("outbox", outbox_table::run(settings, Arc::new(reader)));
+        let reader = OutboxReader::new(id.clone(), &settings, node_context.clone(), api.clone());
+        tasks.spawn_critical("outbox", outbox_table::run(settings, Arc::new(reader)));
     }
     Ok(api)
 }
 
 /// Lets people ask what happens on this node, and writes the chronicle of it.
-fn inform<L: Listener>(ground: &Ground, node: &mut Node<L>, facts: &LocalFacts, visitor: Visitor) {
-    let (name, memory, gateway) = (&ground.id.name, &ground.memory, node.gateway.stats());
+fn start_diagnostics<L: Listener>(
+    shared: &SharedHandles,
+    node: &mut Node<L>,
+    node_context: &LocalNodeContext,
+    engine_handle: EngineHandle,
+) {
+    let (name, memory, gateway) = (&shared.id.name, &shared.memory, node.gateway.stats());
     let snapshots = node.membership.as_ref().map(Membership::snapshots);
-    let chronicle = Arc::<Chronicle>::default();
-    facts.set_gateway(gateway.clone(), memory.clone(), chronicle.clone());
-    let surveyor = Surveyor {
+    let event_log = Arc::<EventLog>::default();
+    node_context.set_gateway(gateway.clone(), memory.clone(), event_log.clone());
+    let stats_collector = StatsCollector {
         node: name.clone(),
-        visitor: visitor.clone(),
-        search: node.gateway.search(),
+        engine: engine_handle.clone(),
+        search: node.gateway.slow_consumer_search(),
         gateway: gateway.clone(),
-        chronicle: chronicle.clone(),
+        event_log: event_log.clone(),
         ports: node.ports.clone(),
-        last: Mutex::default(),
+        cache: Mutex::default(),
     };
-    facts.set_informant(Informant {
+    node_context.set_query_handler(QueryHandler {
         node: name.clone(),
-        core: ground.core.clone(),
-        visitor,
-        gateway: gateway.clone(),
-        attendance: node.gateway.attendance(),
-        neighbours: Neighbours(node.peers.clone().zip(snapshots.clone())),
-        surveyor: Arc::new(surveyor),
-        chronicle: chronicle.clone(),
-        departure: facts.departure(),
+        engine: shared.engine.clone(),
+        engine_handle,
+        gateway_stats: gateway.clone(),
+        list_subscribers: node.gateway.subscriber_lister(),
+        port_probe: PortProbe(node.peers.clone().zip(snapshots.clone())),
+        stats_collector: Arc::new(stats_collector),
+        event_log: event_log.clone(),
+        drain_state: node_context.drain_state(),
         memory: memory.clone(),
         ports: node.ports.clone(),
-        published: node.published.clone(),
+        jwks: node.jwks.clone(),
     });
-    let sources = chronicle::Sources {
+    let sources = event_log::Sources {
         node: name.clone(),
         snapshots,
-        status: ground.status.clone(),
-        outlook: ground.outlook.clone(),
+        status: shared.status.clone(),
+        cluster_state: shared.cluster_state.clone(),
         gateway,
         memory: memory.clone(),
-        wall: ground.clocks.wall,
+        wall_clock: shared.clocks.wall,
     };
-    node.tasks.part("chronicle", chronicle::write(chronicle, sources));
+    node.tasks.spawn_critical("chronicle", event_log::run(event_log, sources));
 }
 
 /// The routes of an API, for the gateway.
 pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
-    let page = page_router(api.clone()).layer(map_request(name_caller));
+    let page = page_router(api.clone()).layer(map_request(set_caller_address));
     let admin = admin_router(api.clone()).merge(page);
     let clients = client_router(api.clone());
-    let apps = Apps::new(pusher_apps(config, &Reports::default()));
-    let services = apps.map(|apps| pusher::routes(apps, api.clone()));
-    Routes { clients: clients.merge(services.unwrap_or_default()), admin }
+    let apps = Apps::new(pusher_apps(config, &LocalEvents::default()));
+    let pusher_routes = apps.map(|apps| pusher::routes(apps, api.clone()));
+    Routes { clients: clients.merge(pusher_routes.unwrap_or_default()), admin }
 }
 
 /// Tells the API where a request comes from.
-async fn name_caller(mut request: Request) -> Request {
+async fn set_caller_address(mut request: Request) -> Request {
     if let Some(ClientAddress(from)) = request.extensions().get().copied() {
         request.extensions_mut().insert(CallerAddress(from));
     }
@@ -404,44 +476,46 @@ async fn name_caller(mut request: Request) -> Request {
 }
 
 /// Answers the questions of other nodes, and takes their answers to ours.
-async fn hear(
-    mut news: mpsc::Receiver<LinkNews>,
-    facts: Arc<LocalFacts>,
-    inspections: Arc<Inspections>,
-    (post, letterboxes): (Arc<Post>, Letterboxes),
-    failures: mpsc::Sender<anyhow::Error>,
+async fn handle_link_notifications(
+    mut notifications: mpsc::Receiver<LinkNotification>,
+    node_context: Arc<LocalNodeContext>,
+    pending_queries: Arc<PendingQueries>,
+    (forwarder, handlers): (Arc<Forwarder>, InboundHandlers),
+    fatal_errors: mpsc::Sender<anyhow::Error>,
 ) {
-    while let Some(news) = news.recv().await {
-        match news {
-            LinkNews::Refused(reason) => {
-                if let Err(error) = fatal(reason) {
+    while let Some(notifications) = notifications.recv().await {
+        match notifications {
+            LinkNotification::Refused(reason) => {
+                if let Err(error) = cluster_refusal_error(reason) {
                     // If there is no room, the node has other reasons to end already.
-                    let _known = failures.try_send(error);
+                    let _already_failing = fatal_errors.try_send(error);
                 }
             }
-            LinkNews::Frame { from, frame } => match *frame {
-                PeerFrame::Inspect { number } => facts.answer(from, number, None),
-                PeerFrame::Question { number, question } => {
-                    facts.answer(from, number, Some(question));
+            LinkNotification::Frame { from, frame } => match *frame {
+                PeerFrame::Inspect { number } => node_context.handle_query(from, number, None),
+                PeerFrame::AdminQuery { number, query } => {
+                    node_context.handle_query(from, number, Some(query));
                 }
                 PeerFrame::Inspected { number, report } => {
-                    inspections.complete(from, number, report);
+                    pending_queries.complete(from, number, report);
                 }
-                PeerFrame::Carry { number, client, session, commands } => {
-                    post.hand_in(
+                PeerFrame::ForwardCommands { number, client, session, commands } => {
+                    forwarder.handle_forwarded(
                         from,
                         number,
-                        PostedCommands { client, session, commands },
-                        &letterboxes,
+                        ForwardedCommands { client, session, commands },
+                        &handlers,
                     );
                 }
-                PeerFrame::Carried { number, taken } => post.answered(from, number, taken),
-                PeerFrame::GatewayWorker { letter } => {
-                    if let Some(mailbox) = &letterboxes.gatewayworker {
-                        mailbox(from, letter);
+                PeerFrame::CommandsForwarded { number, accepted } => {
+                    forwarder.handle_ack(from, number, accepted)
+                }
+                PeerFrame::GatewayWorker { packet: payload } => {
+                    if let Some(mailbox) = &handlers.gatewayworker {
+                        mailbox(from, payload);
                     }
                 }
-                PeerFrame::Bus { letter } => letterboxes.bus.hear(from, &letter),
+                PeerFrame::Bus { packet: payload } => handlers.bus.handle_packet(from, &payload),
                 other => debug_assert!(false, "{other:?} is for the cores"),
             },
         }

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use futures_util::stream::{StreamExt as _, iter};
 use serde::Deserialize;
 
-use super::Site;
+use super::OutboxNode;
 use super::lease::ReaderLease;
 
 /// Channels whose commands run at the same time.
-const AT_ONCE: usize = 32;
+const CONCURRENCY_MAX: usize = 32;
 
 /// A row of the table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,14 +30,14 @@ pub struct RowId {
     /// The column `id`. Rows run in the order of these numbers.
     pub number: i64,
     /// The number of the transaction that wrote the row.
-    pub writer: String,
+    pub xmin: String,
 }
 
 /// Why a command isn't done.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandFailure {
     /// It can be done later; the text says what is missing.
-    Later(String),
+    Retryable(String),
     /// It can never be done as it is, for this reason.
     Refused(String),
 }
@@ -50,7 +50,7 @@ pub struct BatchOutcome {
     /// Refused rows, with the reasons.
     pub refused: Vec<(RowId, String)>,
     /// Why a row must wait, if one must.
-    pub waits: Option<String>,
+    pub retry_reason: Option<String>,
 }
 
 impl OutboxRow {
@@ -67,47 +67,57 @@ impl OutboxRow {
 
 /// Runs rows that are in the order of their ids. After one that must wait, no row of the same channel runs. None begins
 /// after the lease, because then another node may run them.
-pub async fn run_batch(rows: &[OutboxRow], site: &dyn Site, lease: &ReaderLease) -> BatchOutcome {
-    let mut all = BatchOutcome::default();
-    let alone = |row: &OutboxRow| row.channel().is_none();
-    for rows in rows.chunk_by(|one, next| !alone(one) && !alone(next)) {
+pub async fn run_batch(
+    rows: &[OutboxRow],
+    node: &dyn OutboxNode,
+    lease: &ReaderLease,
+) -> BatchOutcome {
+    let mut outcome = BatchOutcome::default();
+    let is_barrier = |row: &OutboxRow| row.channel().is_none();
+    for rows in rows.chunk_by(|previous, next| !is_barrier(previous) && !is_barrier(next)) {
         let mut channels: BTreeMap<_, Vec<&OutboxRow>> = BTreeMap::new();
         for row in rows {
             channels.entry(row.channel()).or_default().push(row);
         }
-        let mut work = Vec::with_capacity(channels.len());
+        let mut runs = Vec::with_capacity(channels.len());
         for rows in channels.into_values() {
-            work.push(run_in_order(rows, site, lease));
+            runs.push(run_in_order(rows, node, lease));
         }
-        let parts: Vec<BatchOutcome> = iter(work).buffer_unordered(AT_ONCE).collect().await;
-        for part in parts {
-            all.done.extend(part.done);
-            all.refused.extend(part.refused);
-            all.waits = all.waits.or(part.waits);
+        let channel_outcomes: Vec<BatchOutcome> =
+            iter(runs).buffer_unordered(CONCURRENCY_MAX).collect().await;
+        for channel_outcome in channel_outcomes {
+            outcome.done.extend(channel_outcome.done);
+            outcome.refused.extend(channel_outcome.refused);
+            outcome.retry_reason = outcome.retry_reason.or(channel_outcome.retry_reason);
         }
-        if all.waits.is_some() {
+        if outcome.retry_reason.is_some() {
             break;
         }
     }
-    all
+    outcome
 }
 
-async fn run_in_order(rows: Vec<&OutboxRow>, site: &dyn Site, lease: &ReaderLease) -> BatchOutcome {
+async fn run_in_order(
+    rows: Vec<&OutboxRow>,
+    node: &dyn OutboxNode,
+    lease: &ReaderLease,
+) -> BatchOutcome {
     let mut outcome = BatchOutcome::default();
     for row in rows {
-        if !lease.holds() {
-            outcome.waits = Some("the node has lost the table's lock while it ran rows".to_owned());
+        if !lease.is_valid() {
+            outcome.retry_reason =
+                Some("the node has lost the table's lock while it ran rows".to_owned());
             break;
         }
-        let ran = match &row.payload {
-            Ok(payload) => site.call(&row.id, &row.method, payload).await,
+        let result = match &row.payload {
+            Ok(payload) => node.call(&row.id, &row.method, payload).await,
             Err(reason) => Err(CommandFailure::Refused((*reason).to_owned())),
         };
-        match ran {
+        match result {
             Ok(()) => outcome.done.push(row.id.clone()),
             Err(CommandFailure::Refused(reason)) => outcome.refused.push((row.id.clone(), reason)),
-            Err(CommandFailure::Later(reason)) => {
-                outcome.waits = Some(reason);
+            Err(CommandFailure::Retryable(reason)) => {
+                outcome.retry_reason = Some(reason);
                 break;
             }
         }

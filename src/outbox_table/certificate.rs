@@ -21,9 +21,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 pub struct DatabaseVerifier {
     roots: RootCertStore,
     /// The certificates in the operator's file: authorities, or the database's own one.
-    named: Vec<CertificateDer<'static>>,
+    pinned: Vec<CertificateDer<'static>>,
     /// Whether the certificate must be for the host in the URL.
-    for_host: bool,
+    verify_host: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -31,12 +31,12 @@ impl DatabaseVerifier {
     /// TLS that trusts `roots`, and what the operator has named.
     pub fn config(
         roots: RootCertStore,
-        named: Vec<CertificateDer<'static>>,
-        for_host: bool,
+        pinned: Vec<CertificateDer<'static>>,
+        verify_host: bool,
     ) -> ClientConfig {
         let provider: Arc<CryptoProvider> = Arc::new(ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Arc::new(Self { roots, named, for_host, algorithms });
+        let verifier = Arc::new(Self { roots, pinned, verify_host, algorithms });
         ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("the provider has TLS 1.2 and 1.3")
@@ -46,61 +46,72 @@ impl DatabaseVerifier {
     }
 
     /// Whether a certificate is in the operator's file, or signed by one of those there.
-    fn is_vouched_for(&self, own: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let Ok((_, parsed)) = X509Certificate::from_der(own) else { return false };
-        let signed = |by: &CertificateDer<'_>| {
-            X509Certificate::from_der(by).is_ok_and(|(_, by)| {
-                is_in_time(&by, now)
-                    && by.subject().as_raw() == parsed.issuer().as_raw()
-                    && self.has_signed(&by, &parsed)
+    fn is_trusted_by_pinned(&self, end_entity: &CertificateDer<'_>, now: UnixTime) -> bool {
+        let Ok((_, parsed)) = X509Certificate::from_der(end_entity) else { return false };
+        let is_signed_by = |trusted: &CertificateDer<'_>| {
+            X509Certificate::from_der(trusted).is_ok_and(|(_, trusted)| {
+                is_valid_at(&trusted, now)
+                    && trusted.subject().as_raw() == parsed.issuer().as_raw()
+                    && self.has_signed(&trusted, &parsed)
             })
         };
         // Others have a purpose, which was wrong.
-        let plain = parsed.extensions().is_empty();
-        is_in_time(&parsed, now) && self.named.iter().any(|by| by == own || plain && signed(by))
+        let has_no_extensions = parsed.extensions().is_empty();
+        is_valid_at(&parsed, now)
+            && self
+                .pinned
+                .iter()
+                .any(|trusted| trusted == end_entity || has_no_extensions && is_signed_by(trusted))
     }
 
     /// Whether the key of one certificate has signed another one.
-    fn has_signed(&self, by: &X509Certificate<'_>, signed: &X509Certificate<'_>) -> bool {
-        let (key, text) =
-            (&by.public_key().subject_public_key.data, signed.tbs_certificate.as_ref());
-        let kind = signed.signature_algorithm.algorithm.as_bytes();
+    fn has_signed(&self, issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+        let (key, tbs) =
+            (&issuer.public_key().subject_public_key.data, certificate.tbs_certificate.as_ref());
+        let algorithm_oid = certificate.signature_algorithm.algorithm.as_bytes();
         // The kind of a signature, in DER, begins with its object identifier.
-        let fits = |id: &[u8]| id.strip_prefix(&[6]).is_some_and(|id| id[1..].starts_with(kind));
-        let mut all = self.algorithms.all.iter().filter(|one| fits(&one.signature_alg_id()));
-        all.any(|one| one.verify_signature(key, text, &signed.signature_value.data).is_ok())
+        let matches_algorithm =
+            |id: &[u8]| id.strip_prefix(&[6]).is_some_and(|id| id[1..].starts_with(algorithm_oid));
+        let mut candidates = self
+            .algorithms
+            .all
+            .iter()
+            .filter(|algorithm| matches_algorithm(&algorithm.signature_alg_id()));
+        candidates.any(|algorithm| {
+            algorithm.verify_signature(key, tbs, &certificate.signature_value.data).is_ok()
+        })
     }
 
     /// Whether a certificate without a list of names has the host as its own name.
-    fn is_called(&self, own: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
-        let Ok((_, parsed)) = X509Certificate::from_der(own) else { return false };
+    fn common_name_matches(&self, end_entity: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
+        let Ok((_, parsed)) = X509Certificate::from_der(end_entity) else { return false };
         let host = host.to_str();
-        let fits = |name: &str| match name.strip_prefix("*.") {
+        let matches_host = |name: &str| match name.strip_prefix("*.") {
             Some(domain) => {
-                host.split_once('.').is_some_and(|(_, of)| of.eq_ignore_ascii_case(domain))
+                host.split_once('.').is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain))
             }
             None => name.eq_ignore_ascii_case(&host),
         };
-        let no_list = parsed.subject_alternative_name().is_ok_and(|list| list.is_none());
+        let has_no_san = parsed.subject_alternative_name().is_ok_and(|san| san.is_none());
         let mut names = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
-        !self.named.is_empty() && no_list && names.any(fits)
+        !self.pinned.is_empty() && has_no_san && names.any(matches_host)
     }
 
     /// The signature of a handshake, by the key of a certificate that TLS libraries can't read.
-    fn by_key(
+    fn verify_with_raw_key(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let (_, parsed) =
-            X509Certificate::from_der(own).map_err(|_| CertificateError::BadEncoding)?;
+            X509Certificate::from_der(end_entity).map_err(|_| CertificateError::BadEncoding)?;
         let key = SubjectPublicKeyInfoDer::from(parsed.public_key().raw);
-        verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }
 }
 
-fn is_in_time(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
     let (now, validity) = (now.as_secs().cast_signed(), certificate.validity());
     (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now)
 }
@@ -108,23 +119,29 @@ fn is_in_time(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
 impl ServerCertVerifier for DatabaseVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(own);
-        let signed = parsed.as_ref().map_err(Clone::clone).and_then(|own| {
-            let all = self.algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(own, &self.roots, others, now, all)
+        let parsed = ParsedCertificate::try_from(end_entity);
+        let chain_result = parsed.as_ref().map_err(Clone::clone).and_then(|end_entity| {
+            let algorithms = self.algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(
+                end_entity,
+                &self.roots,
+                intermediates,
+                now,
+                algorithms,
+            )
         });
-        if !self.is_vouched_for(own, now) {
-            signed?;
+        if !self.is_trusted_by_pinned(end_entity, now) {
+            chain_result?;
         }
-        if self.for_host && !self.is_called(own, host) {
-            let own = parsed.map_err(|_| CertificateError::NotValidForName)?;
-            verify_server_name(&own, host)?;
+        if self.verify_host && !self.common_name_matches(end_entity, host) {
+            let end_entity = parsed.map_err(|_| CertificateError::NotValidForName)?;
+            verify_server_name(&end_entity, host)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -132,24 +149,24 @@ impl ServerCertVerifier for DatabaseVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match ParsedCertificate::try_from(own) {
-            Ok(_) => verify_tls12_signature(message, own, signed, &self.algorithms),
-            Err(_) => self.by_key(message, own, signed),
+        match ParsedCertificate::try_from(end_entity) {
+            Ok(_) => verify_tls12_signature(message, end_entity, signature, &self.algorithms),
+            Err(_) => self.verify_with_raw_key(message, end_entity, signature),
         }
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        end_entity: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match ParsedCertificate::try_from(own) {
-            Ok(_) => verify_tls13_signature(message, own, signed, &self.algorithms),
-            Err(_) => self.by_key(message, own, signed),
+        match ParsedCertificate::try_from(end_entity) {
+            Ok(_) => verify_tls13_signature(message, end_entity, signature, &self.algorithms),
+            Err(_) => self.verify_with_raw_key(message, end_entity, signature),
         }
     }
 
@@ -159,7 +176,7 @@ impl ServerCertVerifier for DatabaseVerifier {
 }
 
 /// What to do about an error, if it is about a certificate.
-pub fn advice(error: &str) -> &'static str {
+pub fn certificate_hint(error: &str) -> &'static str {
     if !error.contains("invalid peer certificate") {
         ""
     } else if error.contains("not valid for name") || error.contains("NotValidForName") {
@@ -180,7 +197,7 @@ mod tests {
     use super::*;
 
     /// A certificate as `openssl req -x509 -subj /CN=localhost` makes it, for the year 2030.
-    fn own() -> CertificateDer<'static> {
+    fn self_signed() -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "localhost");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -191,36 +208,39 @@ mod tests {
     }
 
     #[test]
-    fn the_databases_own_certificate_is_good_for_its_host_and_its_time() {
-        let (own, provider) = (own(), ring::default_provider());
+    fn a_pinned_certificate_is_accepted_only_for_its_host_and_validity_period() {
+        let (end_entity, provider) = (self_signed(), ring::default_provider());
         let in_year = |year: u64| Duration::from_secs((year - 1970) * 31_557_600 + 2_592_000);
-        let accepts = |named: &CertificateDer<'static>, for_host, host: &str, year| {
+        let accepts = |pinned: &CertificateDer<'static>, verify_host, host: &str, year| {
             let mut roots = RootCertStore::empty();
-            roots.add(named.clone()).expect("an authority");
+            roots.add(pinned.clone()).expect("an authority");
             let algorithms = provider.signature_verification_algorithms;
             let verifier =
-                DatabaseVerifier { roots, named: vec![named.clone()], for_host, algorithms };
+                DatabaseVerifier { roots, pinned: vec![pinned.clone()], verify_host, algorithms };
             let host = ServerName::try_from(host.to_owned()).expect("a name");
             let now = UnixTime::since_unix_epoch(in_year(year));
-            verifier.verify_server_cert(&own, &[], &host, &[], now).is_ok()
+            verifier.verify_server_cert(&end_entity, &[], &host, &[], now).is_ok()
         };
-        assert!(accepts(&own, true, "LOCALHOST", 2030));
-        assert!(!accepts(&own, true, "db.example", 2030), "another host");
-        assert!(accepts(&own, false, "db.example", 2030));
-        assert!(!accepts(&own, false, "localhost", 2032), "it has ended");
-        assert!(!accepts(&self::own(), false, "localhost", 2030), "another one of the same name");
+        assert!(accepts(&end_entity, true, "LOCALHOST", 2030));
+        assert!(!accepts(&end_entity, true, "db.example", 2030), "another host");
+        assert!(accepts(&end_entity, false, "db.example", 2030));
+        assert!(!accepts(&end_entity, false, "localhost", 2032), "it has ended");
+        assert!(
+            !accepts(&self::self_signed(), false, "localhost", 2030),
+            "another one of the same name"
+        );
     }
 
     #[test]
-    fn errors_say_what_to_do() {
-        for (error, said) in [
+    fn certificate_errors_get_a_hint() {
+        for (error, expected) in [
             ("invalid peer certificate: UnknownIssuer", "`outbox.ca`"),
             ("invalid peer certificate: certificate not valid for name \"db\"", "verify-ca"),
             ("invalid peer certificate: certificate expired", ""),
             ("connection refused", ""),
         ] {
-            let advice = advice(error);
-            assert!(advice.contains(said) && advice.is_empty() == said.is_empty(), "{error}");
+            let hint = certificate_hint(error);
+            assert!(hint.contains(expected) && hint.is_empty() == expected.is_empty(), "{error}");
         }
     }
 }

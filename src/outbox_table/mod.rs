@@ -6,7 +6,7 @@
 //! - [`session`]: the connection to the database; [`statements`]: what it asks there.
 //! - [`lease`]: how long a node may run rows without a word from the database.
 //! - [`settings`]: where the table is; [`certificate`]: whether its database is the right one.
-//! - [`journal`]: what the log says.
+//! - [`logger`]: what the log says.
 //!
 //! One node of the cluster reads a table: the home of a key that is made of the table's name. So another node goes on
 //! when it dies. A lock in the database keeps a second reader out while the nodes don't agree.
@@ -15,11 +15,11 @@
 //! the same idempotency key.
 pub mod batch;
 pub mod certificate;
-pub mod journal;
 pub mod lease;
+pub mod logger;
+pub mod row_range;
 pub mod session;
 pub mod settings;
-pub mod span;
 pub mod statements;
 #[cfg(test)]
 mod tests;
@@ -33,19 +33,19 @@ use tokio::select;
 use tokio::time::{sleep, timeout};
 
 use batch::{BatchOutcome, CommandFailure, OutboxRow, RowId, run_batch};
-use journal::OutboxJournal;
+use logger::OutboxLogger;
+use row_range::RowRange;
 use session::{DatabaseSession, SessionError};
 pub use settings::{OutboxSettings, SettingsError};
-use span::RowRange;
 use statements::ROWS_MAX;
 
 /// Pause between two looks at whether this node is to read, before another try after an error, and between two looks at
 /// the table if nobody tells of new rows.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The node, as the reader of a table needs it.
 #[async_trait]
-pub trait Site: Send + Sync + 'static {
+pub trait OutboxNode: Send + Sync + 'static {
     /// Whether this node is to read the table now.
     async fn is_reader(&self) -> bool;
 
@@ -54,69 +54,73 @@ pub trait Site: Send + Sync + 'static {
 }
 
 /// Reads the table whenever this node is to do it, until the task is aborted.
-pub async fn run(settings: OutboxSettings, site: Arc<dyn Site>) {
-    let (mut journal, mut owed) = (OutboxJournal::default(), BatchOutcome::default());
+pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>) {
+    let (mut logger, mut uncommitted) = (OutboxLogger::default(), BatchOutcome::default());
     loop {
-        if site.is_reader().await {
-            match read(&settings, &*site, &mut journal, &mut owed).await {
+        if node.is_reader().await {
+            match consume(&settings, &*node, &mut logger, &mut uncommitted).await {
                 Ok(()) => {}
-                Err(SessionError::Taken) => tracing::debug!("outbox.taken"),
-                Err(error) => journal.fails(&error.to_string()),
+                Err(SessionError::Locked) => tracing::debug!("outbox.taken"),
+                Err(error) => logger.log_failure(&error.to_string()),
             }
         } else {
-            journal.leaves(settings.table());
+            logger.log_stopped(settings.table());
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Reads until another node is to do it. `owed` has the rows that ran, and of which the database doesn't know it yet.
-async fn read(
+/// Reads until another node is to do it. `uncommitted` has the rows that ran, and of which the database doesn't know it yet.
+async fn consume(
     settings: &OutboxSettings,
-    site: &dyn Site,
-    journal: &mut OutboxJournal,
-    owed: &mut BatchOutcome,
+    node: &dyn OutboxNode,
+    logger: &mut OutboxLogger,
+    uncommitted: &mut BatchOutcome,
 ) -> Result<(), SessionError> {
     let session = DatabaseSession::open(settings).await?;
-    let mut span = RowRange::WHOLE;
-    while site.is_reader().await {
-        let first = span.is_whole();
-        let rows = session.begin(&mut span).await?;
-        journal.reads(settings.table());
-        if *owed != BatchOutcome::default() {
-            session.settle(owed).await?;
+    let mut range = RowRange::FULL;
+    while node.is_reader().await {
+        let is_full_scan = range.is_full();
+        let rows = session.begin(&mut range).await?;
+        logger.log_reading(settings.table());
+        if *uncommitted != BatchOutcome::default() {
+            session.commit(uncommitted).await?;
             // Some of these rows were among those that ran.
-            (*owed, span) = (BatchOutcome::default(), RowRange::WHOLE);
+            (*uncommitted, range) = (BatchOutcome::default(), RowRange::FULL);
             continue;
         }
-        *owed = run_rows(&session, &rows, site).await;
-        let unnoted = session.settle(owed).await?;
-        let ran = std::mem::take(owed);
-        for (id, reason) in &ran.refused {
-            journal.refused(id.number, reason);
+        *uncommitted = run_rows(&session, &rows, node).await;
+        let store_error = session.commit(uncommitted).await?;
+        let outcome = std::mem::take(uncommitted);
+        for (id, reason) in &outcome.refused {
+            logger.log_refused(id.number, reason);
         }
-        if let Some(error) = unnoted {
-            journal.waits(&format!("the column `error` can't be written: {error}"));
-            sleep(PAUSE).await;
+        if let Some(error) = store_error {
+            logger.log_retry(&format!("the column `error` can't be written: {error}"));
+            sleep(POLL_INTERVAL).await;
         }
-        if let Some(reason) = ran.waits {
-            journal.waits(&reason);
-            span = RowRange::WHOLE;
-            sleep(PAUSE).await;
-        } else if first && rows.len() < ROWS_MAX {
-            timeout(PAUSE, session.notified()).await.unwrap_or(Ok(()))?;
+        if let Some(reason) = outcome.retry_reason {
+            logger.log_retry(&reason);
+            range = RowRange::FULL;
+            sleep(POLL_INTERVAL).await;
+        } else if is_full_scan && rows.len() < ROWS_MAX {
+            timeout(POLL_INTERVAL, session.notified()).await.unwrap_or(Ok(()))?;
         }
     }
     Ok(())
 }
 
 /// Runs rows, and keeps the lock meanwhile.
-async fn run_rows(session: &DatabaseSession, rows: &[OutboxRow], site: &dyn Site) -> BatchOutcome {
-    let mut work = pin!(run_batch(rows, site, session.lease()));
+async fn run_rows(
+    session: &DatabaseSession,
+    rows: &[OutboxRow],
+    node: &dyn OutboxNode,
+) -> BatchOutcome {
+    let mut batch = pin!(run_batch(rows, node, session.lease()));
     select! {
         biased;
-        done = &mut work => done,
+        outcome = &mut batch => outcome,
         // Those that have begun end by themselves.
-        () = session.keep() => work.await,
+        () = session.keep_alive() => batch.await,
     }
 }

@@ -12,15 +12,15 @@ use thiserror::Error;
 use tokio_postgres::config::{Config, Host, SslMode, TargetSessionAttrs};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::certificate::{DatabaseVerifier, advice};
+use super::certificate::{DatabaseVerifier, certificate_hint};
 use crate::reading;
 
 /// Time for a connection to the database.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection to a database whose machine has died ends after this time.
-const UNSENT_TIMEOUT: Duration = Duration::from_secs(10);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest file with authorities in bytes. Those that a system trusts take a quarter of it.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const CA_FILE_BYTES_MAX: u64 = 1 << 20;
 /// How long a name in PostgreSQL is.
 const NAME_BYTES_MAX: usize = 63;
 
@@ -37,7 +37,7 @@ pub enum SettingsError {
     Table(String),
     /// The file with the authority.
     #[error("`outbox.ca`: {0}")]
-    Authority(String),
+    Ca(String),
 }
 
 /// See the module.
@@ -53,24 +53,27 @@ impl OutboxSettings {
     /// the database's certificate, or with that certificate; `None` = the system trusts it.
     pub fn new(database: &str, table: &str, ca: Option<&Path>) -> Result<Self, SettingsError> {
         let mut parts = table.split('.');
-        if !(parts.clone().count() <= 2 && parts.all(is_name)) {
+        if !(parts.clone().count() <= 2 && parts.all(is_identifier)) {
             return Err(SettingsError::Table(table.to_owned()));
         }
         let mut database = database.to_owned();
-        let (mode, named) = (take(&mut database, "sslmode"), take(&mut database, "sslrootcert"));
-        take(&mut database, "target_session_attrs");
+        let (mode, root_cert_file) = (
+            take_parameter(&mut database, "sslmode"),
+            take_parameter(&mut database, "sslrootcert"),
+        );
+        take_parameter(&mut database, "target_session_attrs");
         let mut config: Config =
-            database.parse().map_err(|error| SettingsError::Database(in_full(&error)))?;
+            database.parse().map_err(|error| SettingsError::Database(error_chain(&error)))?;
         if config.get_hosts().is_empty() {
             return Err(SettingsError::Database("it names no host".to_owned()));
         }
-        let local = |host: &Host| match host {
+        let is_local = |host: &Host| match host {
             Host::Unix(_) => true,
             Host::Tcp(name) => matches!(name.as_str(), "localhost" | "127.0.0.1" | "::1"),
         };
         config.ssl_mode(match mode.as_deref() {
             // On this machine, nobody listens in, and Debian's own certificate names no address.
-            None if config.get_hosts().iter().all(local) => SslMode::Disable,
+            None if config.get_hosts().iter().all(is_local) => SslMode::Disable,
             None | Some("prefer" | "allow") => SslMode::Prefer,
             Some("disable") => SslMode::Disable,
             Some("require" | "verify-ca" | "verify-full") => SslMode::Require,
@@ -81,21 +84,21 @@ impl OutboxSettings {
         config
             .application_name("orbweb")
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_user_timeout(UNSENT_TIMEOUT)
+            .tcp_user_timeout(TCP_USER_TIMEOUT)
             // Rows are deleted, so a server that only reads is of no use.
             .target_session_attrs(TargetSessionAttrs::ReadWrite);
-        let named = named.filter(|file| file != "system").map(PathBuf::from);
-        let (roots, vouching) = match (config.get_ssl_mode(), ca.or(named.as_deref())) {
+        let root_cert_file = root_cert_file.filter(|file| file != "system").map(PathBuf::from);
+        let (roots, pinned) = match (config.get_ssl_mode(), ca.or(root_cert_file.as_deref())) {
             (SslMode::Disable, _) => (RootCertStore::empty(), Vec::new()),
-            (_, Some(file)) => authorities(file)?,
+            (_, Some(file)) => load_ca_file(file)?,
             (_, None) => {
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(load_native_certs().certs);
                 (roots, Vec::new())
             }
         };
-        let for_host = mode.as_deref() != Some("verify-ca");
-        let tls = MakeRustlsConnect::new(DatabaseVerifier::config(roots, vouching, for_host));
+        let verify_host = mode.as_deref() != Some("verify-ca");
+        let tls = MakeRustlsConnect::new(DatabaseVerifier::config(roots, pinned, verify_host));
         Ok(Self { database: config, table: table.to_owned(), tls })
     }
 
@@ -121,14 +124,14 @@ impl fmt::Debug for OutboxSettings {
 }
 
 /// Whether this is a name that PostgreSQL takes without quotes.
-fn is_name(name: &str) -> bool {
+fn is_identifier(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let first = name.bytes().next().is_some_and(|b| !b.is_ascii_digit());
-    first && name.len() <= NAME_BYTES_MAX && name.bytes().all(allowed)
+    let has_valid_start = name.bytes().next().is_some_and(|b| !b.is_ascii_digit());
+    has_valid_start && name.len() <= NAME_BYTES_MAX && name.bytes().all(allowed)
 }
 
 /// An error with its causes.
-pub(super) fn in_full(error: &dyn std::error::Error) -> String {
+pub(super) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -138,41 +141,43 @@ pub(super) fn in_full(error: &dyn std::error::Error) -> String {
         }
         cause = error.source();
     }
-    text.push_str(advice(&text));
+    text.push_str(certificate_hint(&text));
     text
 }
 
 /// Takes a parameter out of a URL, or out of a list such as `host=db user=orbweb`.
-fn take(database: &mut String, name: &str) -> Option<String> {
-    let sign = format!("{name}=");
-    let begins = |at: &usize| *at == 0 || database[..*at].ends_with(['?', '&', ' ']);
-    let at = database.match_indices(&sign).map(|(at, _)| at).find(begins)?;
-    let value = at + sign.len();
-    let end = database[value..].find(['&', ' ']).map_or(database.len(), |length| value + length);
-    let taken = percent_decode_str(&database[value..end]).decode_utf8_lossy();
-    let taken = taken.trim_matches('\'').to_owned();
+fn take_parameter(database: &mut String, name: &str) -> Option<String> {
+    let prefix = format!("{name}=");
+    let is_parameter_start =
+        |start: &usize| *start == 0 || database[..*start].ends_with(['?', '&', ' ']);
+    let start = database.match_indices(&prefix).map(|(start, _)| start).find(is_parameter_start)?;
+    let value_start = start + prefix.len();
+    let end = database[value_start..]
+        .find(['&', ' '])
+        .map_or(database.len(), |length| value_start + length);
+    let value = percent_decode_str(&database[value_start..end]).decode_utf8_lossy();
+    let value = value.trim_matches('\'').to_owned();
     // With the sign behind it, or before it if it is the last one.
-    let all = if end < database.len() { at..end + 1 } else { at.saturating_sub(1)..end };
-    database.replace_range(all, "");
-    Some(taken)
+    let removed = if end < database.len() { start..end + 1 } else { start.saturating_sub(1)..end };
+    database.replace_range(removed, "");
+    Some(value)
 }
 
 /// The certificates in a file, also as authorities.
-fn authorities(
+fn load_ca_file(
     path: &Path,
 ) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), SettingsError> {
-    let wrong = |reason: &dyn fmt::Display| {
-        SettingsError::Authority(format!("{}: {reason}", path.display()))
-    };
-    let pem = reading::read(path, FILE_BYTES_MAX).map_err(|error| wrong(&error))?;
-    let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|error| wrong(&error))?;
+    let ca_error =
+        |reason: &dyn fmt::Display| SettingsError::Ca(format!("{}: {reason}", path.display()));
+    let pem = reading::read(path, CA_FILE_BYTES_MAX).map_err(|error| ca_error(&error))?;
+    let certificates = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.map_err(|error| ca_error(&error))?;
     let mut roots = RootCertStore::empty();
-    for certificate in &found {
-        roots.add(certificate.clone()).map_err(|error| wrong(&error))?;
+    for certificate in &certificates {
+        roots.add(certificate.clone()).map_err(|error| ca_error(&error))?;
     }
-    if found.is_empty() {
-        return Err(wrong(&"no certificate in the file"));
+    if certificates.is_empty() {
+        return Err(ca_error(&"no certificate in the file"));
     }
-    Ok((roots, found))
+    Ok((roots, certificates))
 }

@@ -3,15 +3,15 @@ use std::sync::Mutex;
 
 use tokio::time::Instant;
 
-use super::lease::{ReaderLease, SILENCE_MAX};
+use super::lease::{LEASE_DURATION, ReaderLease};
 use super::*;
 
 /// A site that notes what it runs. Payloads say what becomes of them.
 #[derive(Default)]
-struct Noted(Mutex<Vec<i64>>);
+struct FakeNode(Mutex<Vec<i64>>);
 
 #[async_trait]
-impl Site for Noted {
+impl OutboxNode for FakeNode {
     async fn is_reader(&self) -> bool {
         true
     }
@@ -19,7 +19,7 @@ impl Site for Noted {
     async fn call(&self, id: &RowId, _: &str, payload: &str) -> Result<(), CommandFailure> {
         tokio::task::yield_now().await;
         if payload.contains("late") {
-            return Err(CommandFailure::Later("busy".to_owned()));
+            return Err(CommandFailure::Retryable("busy".to_owned()));
         }
         if payload.contains("wrong") {
             return Err(CommandFailure::Refused("wrong".to_owned()));
@@ -31,7 +31,7 @@ impl Site for Noted {
 
 fn rows(payloads: &[&str]) -> Vec<OutboxRow> {
     let row = |(id, payload): (i64, &&str)| OutboxRow {
-        id: RowId { number: id, writer: "700".to_owned() },
+        id: RowId { number: id, xmin: "700".to_owned() },
         method: "publish".to_owned(),
         payload: Ok((*payload).to_owned()),
     };
@@ -40,11 +40,11 @@ fn rows(payloads: &[&str]) -> Vec<OutboxRow> {
 
 /// The rows that ran, as the outcome has them and as the site has them.
 async fn run_all(rows: &[OutboxRow]) -> (BatchOutcome, Vec<i64>) {
-    let (site, lease) = (Noted::default(), ReaderLease::over());
+    let (node, lease) = (FakeNode::default(), ReaderLease::expired());
     lease.renew(Instant::now());
-    let mut done = run_batch(rows, &site, &lease).await;
-    done.done.sort_unstable_by_key(|id| id.number);
-    (done, site.0.into_inner().expect("no thread panicked"))
+    let mut outcome = run_batch(rows, &node, &lease).await;
+    outcome.done.sort_unstable_by_key(|id| id.number);
+    (outcome, node.0.into_inner().expect("no thread panicked"))
 }
 
 fn numbers(ids: &[RowId]) -> Vec<i64> {
@@ -52,80 +52,83 @@ fn numbers(ids: &[RowId]) -> Vec<i64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_row_that_must_wait_holds_up_its_channel_alone() {
+async fn a_row_that_must_be_retried_blocks_only_its_channel() {
     let rows = rows(&[
         r#"{"channel":"a"}"#,
         r#"{"channel":"b","data":"late"}"#,
         r#"{"channel":"b"}"#,
         r#"{"channel":"a"}"#,
     ]);
-    let (done, ran) = run_all(&rows).await;
-    assert_eq!((numbers(&done.done), ran), (vec![1, 4], vec![1, 4]));
-    assert_eq!(done.waits.as_deref(), Some("busy"));
+    let (outcome, executed) = run_all(&rows).await;
+    assert_eq!((numbers(&outcome.done), executed), (vec![1, 4], vec![1, 4]));
+    assert_eq!(outcome.retry_reason.as_deref(), Some("busy"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_row_holds_up_nothing() {
+async fn a_refused_row_blocks_nothing() {
     let mut rows = rows(&[r#"{"channel":"a","data":"wrong"}"#, r#"{"channel":"a"}"#, "{}"]);
     rows[2].payload = Err("`payload` is longer than 1 MiB");
-    let (done, ran) = run_all(&rows).await;
-    assert_eq!(ran, vec![2]);
-    let refused: Vec<_> = done.refused.iter().map(|(id, why)| (id.number, &**why)).collect();
+    let (outcome, executed) = run_all(&rows).await;
+    assert_eq!(executed, vec![2]);
+    let refused: Vec<_> =
+        outcome.refused.iter().map(|(id, reason)| (id.number, &**reason)).collect();
     assert_eq!(refused, [(1, "wrong"), (3, "`payload` is longer than 1 MiB")]);
-    assert_eq!(done.waits, None);
+    assert_eq!(outcome.retry_reason, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_without_a_channel_runs_between_those_before_and_behind_it() {
-    let all = r#"{"channels":["a","b"]}"#;
-    let rows = rows(&[r#"{"channel":"b"}"#, r#"{"channel":"a"}"#, all, r#"{"channel":"a"}"#]);
-    let (_, ran) = run_all(&rows).await;
-    assert_eq!(ran[2..], [3, 4]);
-    let held_up = [r#"{"channel":"b","data":"late"}"#, all, r#"{"channel":"a"}"#];
-    let (_, ran) = run_all(&super::tests::rows(&held_up)).await;
-    assert_eq!(ran, Vec::<i64>::new());
+async fn a_command_without_a_channel_is_a_barrier() {
+    let broadcast = r#"{"channels":["a","b"]}"#;
+    let rows = rows(&[r#"{"channel":"b"}"#, r#"{"channel":"a"}"#, broadcast, r#"{"channel":"a"}"#]);
+    let (_, executed) = run_all(&rows).await;
+    assert_eq!(executed[2..], [3, 4]);
+    let blocked = [r#"{"channel":"b","data":"late"}"#, broadcast, r#"{"channel":"a"}"#];
+    let (_, executed) = run_all(&super::tests::rows(&blocked)).await;
+    assert_eq!(executed, Vec::<i64>::new());
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_row_begins_once_another_node_may_have_the_lock() {
-    let lease = ReaderLease::over();
+async fn no_row_starts_after_the_lease_has_expired() {
+    let lease = ReaderLease::expired();
     let rows = rows(&[r#"{"channel":"a"}"#]);
-    for (silent_for, ran) in [(SILENCE_MAX - PAUSE, 1), (SILENCE_MAX, 0)] {
+    for (idle_for, executed) in [(LEASE_DURATION - POLL_INTERVAL, 1), (LEASE_DURATION, 0)] {
         lease.renew(Instant::now());
-        tokio::time::advance(silent_for).await;
-        let done = run_batch(&rows, &Noted::default(), &lease).await;
-        assert_eq!(done.done.len(), ran, "{silent_for:?}");
-        assert_eq!(done.waits.is_some(), ran == 0);
+        tokio::time::advance(idle_for).await;
+        let outcome = run_batch(&rows, &FakeNode::default(), &lease).await;
+        assert_eq!(outcome.done.len(), executed, "{idle_for:?}");
+        assert_eq!(outcome.retry_reason.is_some(), executed == 0);
     }
 }
 
 #[test]
-fn a_long_table_is_read_up_to_the_row_that_was_the_newest() {
-    let full = |first: i64| {
+fn a_large_table_is_paged_up_to_the_row_that_was_newest_at_the_start() {
+    let full_batch = |first: i64| {
         let mut rows = rows(&["{}"; ROWS_MAX]);
         rows.iter_mut().for_each(|row| row.id.number += first);
         rows
     };
-    let mut span = RowRange::WHOLE;
-    span.advance(&full(0), Some(250));
-    assert_eq!(span, RowRange { after: 100, last: 250 });
-    span.advance(&full(100), None);
-    assert_eq!(span, RowRange { after: 200, last: 250 });
-    span.advance(&full(150), None);
-    assert!(span.is_whole(), "the newest one was read");
-    for (rows, newest) in [(&full(0)[1..], Some(250)), (&full(0), Some(100)), (&full(0), None)] {
-        span.advance(rows, newest);
-        assert!(span.is_whole());
+    let mut range = RowRange::FULL;
+    range.advance(&full_batch(0), Some(250));
+    assert_eq!(range, RowRange { after: 100, last: 250 });
+    range.advance(&full_batch(100), None);
+    assert_eq!(range, RowRange { after: 200, last: 250 });
+    range.advance(&full_batch(150), None);
+    assert!(range.is_full(), "the newest one was read");
+    for (rows, newest) in
+        [(&full_batch(0)[1..], Some(250)), (&full_batch(0), Some(100)), (&full_batch(0), None)]
+    {
+        range.advance(rows, newest);
+        assert!(range.is_full());
     }
 }
 
 #[test]
-fn settings_name_what_is_wrong_and_hide_the_password() {
+fn settings_report_what_is_invalid_and_hide_the_password() {
     let url = "postgres://orbweb:hunter22@db.example/shop";
     let new = |url: &str, table: &str| OutboxSettings::new(url, table, None);
-    let fine = new(url, "shop.messages").expect("both are right");
-    assert_eq!(fine.table(), "shop.messages");
-    assert!(!format!("{fine:?}").contains("hunter22"));
+    let valid = new(url, "shop.messages").expect("both are right");
+    assert_eq!(valid.table(), "shop.messages");
+    assert!(!format!("{valid:?}").contains("hunter22"));
     for table in ["", "a.b.c", "1st", "x; DROP TABLE y", "a.", "naïve"] {
         assert!(matches!(new(url, table), Err(SettingsError::Table(_))), "{table}");
     }

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use crate::tasks::lock;
 
-use super::frames::{LANE_BYTES_MAX, WireFrame};
+use super::frames::{LANE_FRAME_BYTES_MAX, WireFrame};
 
 /// Bytes that leave the queue for one write: enough to fill packets. They no longer count for the queue's own
 /// bound, but add next to nothing to it.
@@ -22,28 +22,28 @@ pub(super) struct BacklogFull;
 
 /// Bounds of a queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BacklogBounds {
+pub(super) struct BacklogLimits {
     pub(super) frames: usize,
     pub(super) bytes: usize,
 }
 
-impl BacklogBounds {
+impl BacklogLimits {
     /// Hello, pings and gossip: two seconds of gossip at its busiest. Older gossip is worthless.
     pub(super) const LINK: Self = Self { frames: 64, bytes: 4 << 20 };
     /// Claims and acknowledgements: as many as 10,000 operations cause in a second, or one frame of the
     /// greatest length.
-    pub(super) const CONTROL: Self = Self { frames: 16 << 10, bytes: 2 * LANE_BYTES_MAX };
+    pub(super) const CONTROL: Self = Self { frames: 16 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
     /// Operations and deliveries: a quarter of a second of all that a core can write.
-    pub(super) const DATA: Self = Self { frames: 64 << 10, bytes: 2 * LANE_BYTES_MAX };
+    pub(super) const DATA: Self = Self { frames: 64 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
     /// Copies of streams: their senders keep their own budget, far below.
-    pub(super) const BULK: Self = Self { frames: 4 << 10, bytes: 2 * LANE_BYTES_MAX };
+    pub(super) const BULK: Self = Self { frames: 4 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };
 }
 
 /// The queue.
 pub(super) struct LinkBacklog {
-    bounds: BacklogBounds,
+    limits: BacklogLimits,
     queue: Mutex<FrameQueue>,
-    filled: Notify,
+    not_empty: Notify,
 }
 
 #[derive(Default)]
@@ -53,23 +53,23 @@ struct FrameQueue {
 }
 
 impl LinkBacklog {
-    pub(super) fn new(bounds: BacklogBounds) -> Self {
-        Self { bounds, queue: Mutex::default(), filled: Notify::new() }
+    pub(super) fn new(limits: BacklogLimits) -> Self {
+        Self { limits, queue: Mutex::default(), not_empty: Notify::new() }
     }
 
     /// Never waits.
-    pub(super) fn try_push(&self, wire: WireFrame) -> Result<(), BacklogFull> {
+    pub(super) fn try_push(&self, frame: WireFrame) -> Result<(), BacklogFull> {
         let mut queue = lock(&self.queue);
-        let bytes = queue.bytes + wire.len();
-        if queue.frames.len() >= self.bounds.frames || bytes > self.bounds.bytes {
+        let bytes = queue.bytes + frame.len();
+        if queue.frames.len() >= self.limits.frames || bytes > self.limits.bytes {
             return Err(BacklogFull);
         }
         let was_empty = queue.frames.is_empty();
         queue.bytes = bytes;
-        queue.frames.push_back(wire);
+        queue.frames.push_back(frame);
         drop(queue);
         if was_empty {
-            self.filled.notify_one();
+            self.not_empty.notify_one();
         }
         Ok(())
     }
@@ -82,7 +82,7 @@ impl LinkBacklog {
             if batch.1 > 0 {
                 return batch;
             }
-            self.filled.notified().await;
+            self.not_empty.notified().await;
         }
     }
 
@@ -91,10 +91,10 @@ impl LinkBacklog {
         let mut bytes = 0;
         let mut queue = lock(&self.queue);
         while bytes < WRITE_BYTES
-            && let Some(wire) = queue.frames.pop_front()
+            && let Some(frame) = queue.frames.pop_front()
         {
-            bytes += wire.len();
-            taken.push(wire);
+            bytes += frame.len();
+            taken.push(frame);
         }
         queue.bytes -= bytes;
         drop(queue);
@@ -104,31 +104,31 @@ impl LinkBacklog {
 }
 
 /// Joins small frames. Large frames, and a frame that is alone, stay as they are.
-fn coalesce(mut wires: Vec<WireFrame>) -> Vec<Bytes> {
-    if let [alone] = &mut wires[..]
-        && alone.head.is_empty()
+fn coalesce(mut frames: Vec<WireFrame>) -> Vec<Bytes> {
+    if let [single] = &mut frames[..]
+        && single.head.is_empty()
     {
-        return vec![std::mem::take(&mut alone.body)];
+        return vec![std::mem::take(&mut single.body)];
     }
-    let copied = |wire: &WireFrame| match wire.body.len() {
-        large if large > COPY_BYTES_MAX => wire.head.len(),
-        small => wire.head.len() + small,
+    let copied = |frame: &WireFrame| match frame.body.len() {
+        large if large > COPY_BYTES_MAX => frame.head.len(),
+        small => frame.head.len() + small,
     };
-    let room = wires.iter().map(copied).sum();
-    let (mut chunks, mut joined) = (Vec::new(), BytesMut::with_capacity(room));
-    for wire in wires {
-        joined.extend_from_slice(&wire.head);
-        if wire.body.len() <= COPY_BYTES_MAX {
-            joined.extend_from_slice(&wire.body);
+    let capacity = frames.iter().map(copied).sum();
+    let (mut chunks, mut coalesced) = (Vec::new(), BytesMut::with_capacity(capacity));
+    for frame in frames {
+        coalesced.extend_from_slice(&frame.head);
+        if frame.body.len() <= COPY_BYTES_MAX {
+            coalesced.extend_from_slice(&frame.body);
             continue;
         }
-        if !joined.is_empty() {
-            chunks.push(joined.split().freeze());
+        if !coalesced.is_empty() {
+            chunks.push(coalesced.split().freeze());
         }
-        chunks.push(wire.body);
+        chunks.push(frame.body);
     }
-    if !joined.is_empty() {
-        chunks.push(joined.freeze());
+    if !coalesced.is_empty() {
+        chunks.push(coalesced.freeze());
     }
     chunks
 }
@@ -137,37 +137,39 @@ fn coalesce(mut wires: Vec<WireFrame>) -> Vec<Bytes> {
 mod tests {
     use super::*;
 
-    fn wire(head: usize, body: usize) -> WireFrame {
+    fn wire_frame(head: usize, body: usize) -> WireFrame {
         WireFrame { head: vec![1; head].into(), body: vec![2; body].into() }
     }
 
     #[test]
-    fn a_full_queue_says_so_by_count_and_by_bytes() {
-        let backlog = LinkBacklog::new(BacklogBounds { frames: 2, bytes: 100 });
-        assert_eq!(backlog.try_push(wire(0, 101)), Err(BacklogFull));
-        assert_eq!(backlog.try_push(wire(10, 80)), Ok(()));
-        assert_eq!(backlog.try_push(wire(0, 11)), Err(BacklogFull));
-        assert_eq!(backlog.try_push(wire(0, 10)), Ok(()));
-        assert_eq!(backlog.try_push(wire(0, 0)), Err(BacklogFull));
+    fn a_push_fails_at_the_frame_limit_and_at_the_byte_limit() {
+        let backlog = LinkBacklog::new(BacklogLimits { frames: 2, bytes: 100 });
+        assert_eq!(backlog.try_push(wire_frame(0, 101)), Err(BacklogFull));
+        assert_eq!(backlog.try_push(wire_frame(10, 80)), Ok(()));
+        assert_eq!(backlog.try_push(wire_frame(0, 11)), Err(BacklogFull));
+        assert_eq!(backlog.try_push(wire_frame(0, 10)), Ok(()));
+        assert_eq!(backlog.try_push(wire_frame(0, 0)), Err(BacklogFull));
         assert_eq!(backlog.take().1, 2);
-        assert_eq!(backlog.try_push(wire(0, 100)), Ok(()));
+        assert_eq!(backlog.try_push(wire_frame(0, 100)), Ok(()));
     }
 
     #[test]
-    fn small_frames_leave_joined_and_in_order_around_large_ones() {
+    fn small_frames_are_coalesced_in_order_around_large_ones() {
         let large = COPY_BYTES_MAX + 1;
         let lens =
-            |wires: Vec<WireFrame>| coalesce(wires).iter().map(Bytes::len).collect::<Vec<_>>();
-        let mixed = vec![wire(0, 5), wire(3, large), wire(0, 7), wire(0, 1)];
+            |frames: Vec<WireFrame>| coalesce(frames).iter().map(Bytes::len).collect::<Vec<_>>();
+        let mixed =
+            vec![wire_frame(0, 5), wire_frame(3, large), wire_frame(0, 7), wire_frame(0, 1)];
         assert_eq!(lens(mixed), [5 + 3, large, 7 + 1]);
-        assert_eq!(lens(vec![wire(0, 5)]), [5]);
-        assert_eq!(lens(vec![wire(3, 5)]), [3 + 5]);
+        assert_eq!(lens(vec![wire_frame(0, 5)]), [5]);
+        assert_eq!(lens(vec![wire_frame(3, 5)]), [3 + 5]);
     }
 
     #[tokio::test]
     async fn a_push_wakes_the_writer() {
-        let backlog = LinkBacklog::new(BacklogBounds::LINK);
-        let (batch, pushed) = tokio::join!(backlog.drain(), async { backlog.try_push(wire(0, 1)) });
+        let backlog = LinkBacklog::new(BacklogLimits::LINK);
+        let (batch, pushed) =
+            tokio::join!(backlog.drain(), async { backlog.try_push(wire_frame(0, 1)) });
         assert_eq!((batch.1, pushed), (1, Ok(())));
     }
 }

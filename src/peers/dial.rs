@@ -13,13 +13,13 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Mesh;
+use super::dial_failure::DialFailure;
 use super::endpoint::dial;
-use super::keep::keep;
 use super::link::Link;
-use super::refusal::NoLink;
-use super::unreached::Unreached;
-use crate::protocol::contact::Target;
+use super::reconnect::maintain_link;
+use super::refusal::HandshakeFailure;
 use crate::protocol::link::LinkFrame;
+use crate::protocol::reachability::DialTarget;
 use crate::tasks::lock;
 
 /// First pause between two attempts.
@@ -27,20 +27,20 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Longest pause.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// After a link that lived this long, the next pause is the shortest again.
-const LIVED: Duration = Duration::from_secs(1);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
 /// Dials to members at one time. If a large cluster starts at once, each node has a handshake with each other one. With
 /// more of them in progress, all would be late, and their repeats would keep the nodes too busy for any to succeed.
-const OF_MEMBERS_MAX: usize = 4;
+const MEMBER_DIALS_MAX: usize = 4;
 /// Dials to other addresses that begin at one time.
-const BEGINNING_MAX: usize = 16;
+const ADDRESS_DIALS_MAX: usize = 16;
 /// Such a dial without an answer lets another one begin after this time. Many of the addresses belong to dead nodes.
-const BEGINNING: Duration = Duration::from_millis(200);
+const ADDRESS_PERMIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Addresses remembered for gossip; the one that may be dialled again soonest is forgotten first.
-const WANTED_MAX: usize = 256;
+const GOSSIP_TARGETS_MAX: usize = 256;
 /// Dials for gossip at one time.
-const WANTED_DIALS_MAX: usize = 64;
+const GOSSIP_DIALS_MAX: usize = 64;
 /// Pause after which gossip may dial an address again that led to this node itself.
-const OWN_PAUSE: Duration = Duration::from_secs(30);
+const SELF_DIAL_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Pauses that double up to a limit. Each pause is a random part of its length, at least half.
 #[derive(Default, Clone, Copy)]
@@ -49,18 +49,18 @@ pub(super) struct DialBackoff {
 }
 
 impl DialBackoff {
-    pub(super) fn pause(self) -> Duration {
-        let longest = BACKOFF_MIN.saturating_mul(1 << self.failures.min(16)).min(BACKOFF_MAX);
-        longest.mul_f64(rand::rng().random_range(0.5..=1.0))
+    pub(super) fn delay(self) -> Duration {
+        let nominal = BACKOFF_MIN.saturating_mul(1 << self.failures.min(16)).min(BACKOFF_MAX);
+        nominal.mul_f64(rand::rng().random_range(0.5..=1.0))
     }
 
-    pub(super) fn failed(&mut self) {
+    pub(super) fn record_failure(&mut self) {
         self.failures = self.failures.saturating_add(1);
     }
 
     /// Notes that something has ended that was up for this long.
-    pub(super) fn ended(&mut self, lived: Duration) {
-        if lived >= LIVED { self.failures = 0 } else { self.failed() }
+    pub(super) fn record_close(&mut self, uptime: Duration) {
+        if uptime >= BACKOFF_RESET_AFTER { self.failures = 0 } else { self.record_failure() }
     }
 }
 
@@ -77,28 +77,32 @@ pub(super) enum DialKind {
 pub(super) struct Dials {
     state: Mutex<DialState>,
     /// First dials and repeated ones. So members that stay silent don't hold up the others.
-    of_members: [Semaphore; 2],
-    beginning: Semaphore,
+    member_permits: [Semaphore; 2],
+    address_permits: Semaphore,
 }
 
 impl Default for Dials {
     fn default() -> Self {
-        let of_members = [OF_MEMBERS_MAX; 2].map(Semaphore::new);
-        Self { state: Mutex::default(), of_members, beginning: Semaphore::new(BEGINNING_MAX) }
+        let member_permits = [MEMBER_DIALS_MAX; 2].map(Semaphore::new);
+        Self {
+            state: Mutex::default(),
+            member_permits,
+            address_permits: Semaphore::new(ADDRESS_DIALS_MAX),
+        }
     }
 }
 
 #[derive(Default)]
 struct DialState {
-    targets: BTreeMap<Target, KeptTarget>,
-    wanted: BTreeMap<SocketAddr, GossipTarget>,
+    targets: BTreeMap<DialTarget, TargetState>,
+    gossip_targets: BTreeMap<SocketAddr, GossipTarget>,
 }
 
 /// A target with which a link is kept.
-struct KeptTarget {
+struct TargetState {
     stop: CancellationToken,
     /// Set while it is dialled in vain.
-    unreached: Option<Unreached>,
+    failure: Option<DialFailure>,
 }
 
 /// An address to which gossip has sent a message.
@@ -106,82 +110,82 @@ struct GossipTarget {
     backoff: DialBackoff,
     not_before: Instant,
     /// While a dial is in progress: the latest message, to be sent if it succeeds.
-    dialling: Option<Bytes>,
+    pending_message: Option<Bytes>,
 }
 
 impl Dials {
     #[cfg(test)]
-    pub(super) fn targets(&self) -> Vec<Target> {
+    pub(super) fn targets(&self) -> Vec<DialTarget> {
         lock(&self.state).targets.keys().cloned().collect()
     }
 
     /// The targets that are dialled in vain.
-    pub(super) fn unreached(&self) -> Vec<Unreached> {
-        lock(&self.state).targets.values().filter_map(|kept| kept.unreached.clone()).collect()
+    pub(super) fn failures(&self) -> Vec<DialFailure> {
+        lock(&self.state).targets.values().filter_map(|entry| entry.failure.clone()).collect()
     }
 
     /// Dials when it is this one's turn, if that is still `wanted` then.
-    pub(super) async fn in_turn(
+    pub(super) async fn with_permit(
         &self,
         kind: DialKind,
-        wanted: impl FnOnce() -> bool,
-        dial: impl Future<Output = Result<Arc<Link>, NoLink>>,
-    ) -> Option<Result<Arc<Link>, NoLink>> {
+        still_needed: impl FnOnce() -> bool,
+        dial: impl Future<Output = Result<Arc<Link>, HandshakeFailure>>,
+    ) -> Option<Result<Arc<Link>, HandshakeFailure>> {
         if let DialKind::Member { has_failed } = kind {
-            let _turn = self.of_members[usize::from(has_failed)].acquire().await;
-            return if wanted() { Some(dial.await) } else { None };
+            let _permit = self.member_permits[usize::from(has_failed)].acquire().await;
+            return if still_needed() { Some(dial.await) } else { None };
         }
-        let turn = self.beginning.acquire().await;
-        if !wanted() {
+        let permit = self.address_permits.acquire().await;
+        if !still_needed() {
             return None;
         }
         let mut dial = std::pin::pin!(dial);
-        if let Ok(outcome) = timeout(BEGINNING, &mut dial).await {
+        if let Ok(outcome) = timeout(ADDRESS_PERMIT_TIMEOUT, &mut dial).await {
             return Some(outcome);
         }
-        drop(turn);
+        drop(permit);
         Some(dial.await)
     }
 
-    pub(super) fn set_unreached(&self, target: &Target, unreached: Option<Unreached>) {
-        if let Some(kept) = lock(&self.state).targets.get_mut(target) {
-            kept.unreached = unreached;
+    pub(super) fn set_failure(&self, target: &DialTarget, failure: Option<DialFailure>) {
+        if let Some(entry) = lock(&self.state).targets.get_mut(target) {
+            entry.failure = failure;
         }
     }
 }
 
 impl Mesh {
     /// Keeps links with these and stops dialling all others.
-    pub(super) fn set_targets(self: &Arc<Self>, targets: Vec<Target>) {
+    pub(super) fn set_targets(self: &Arc<Self>, targets: Vec<DialTarget>) {
         let mut state = lock(&self.dials.state);
-        let wanted: BTreeSet<Target> = targets
+        let new_targets: BTreeSet<DialTarget> = targets
             .into_iter()
             .filter(|target| target.address != self.config.advertise)
             .filter(|target| target.id.as_ref() != Some(&self.config.node))
             .collect();
-        state.targets.retain(|target, kept| {
-            let stays = wanted.contains(target);
-            if !stays {
-                kept.stop.cancel();
+        state.targets.retain(|target, entry| {
+            let retained = new_targets.contains(target);
+            if !retained {
+                entry.stop.cancel();
             }
-            stays
+            retained
         });
         // In an order of this node's own. Otherwise all nodes of a cluster that starts would dial the same one first.
-        let mut wanted: Vec<Target> = wanted.into_iter().collect();
-        wanted.shuffle(&mut rand::rng());
-        for target in wanted {
+        let mut new_targets: Vec<DialTarget> = new_targets.into_iter().collect();
+        new_targets.shuffle(&mut rand::rng());
+        for target in new_targets {
             state.targets.entry(target).or_insert_with_key(|target| {
                 let stop = self.stop.child_token();
-                let keep = keep(self.clone(), target.clone());
-                self.errand("dials", stop.clone(), keep);
-                KeptTarget { stop, unreached: None }
+                let task = maintain_link(self.clone(), target.clone());
+                self.spawn_background("dials", stop.clone(), task);
+                TargetState { stop, failure: None }
             });
         }
     }
 
     /// Dials a node without a link, for which gossip has a message. Doesn't dial if the last attempt was too
     /// recent, or if there are too many dials. True if the message waits for the outcome.
-    pub(super) fn want(self: &Arc<Self>, address: SocketAddr, message: Bytes) -> bool {
+    pub(super) fn dial_for_gossip(self: &Arc<Self>, address: SocketAddr, message: Bytes) -> bool {
         let mut state = lock(&self.dials.state);
         if address == self.config.advertise {
             return false;
@@ -189,55 +193,58 @@ impl Mesh {
         if state.targets.keys().any(|target| target.address == address) {
             return false; // its own task dials it
         }
-        let busy = state.wanted.values().filter(|wanted| wanted.dialling.is_some()).count();
-        make_room(&mut state.wanted, address);
-        let wanted = state.wanted.entry(address).or_insert_with(|| GossipTarget {
+        let in_progress =
+            state.gossip_targets.values().filter(|target| target.pending_message.is_some()).count();
+        evict_idle(&mut state.gossip_targets, address);
+        let target = state.gossip_targets.entry(address).or_insert_with(|| GossipTarget {
             backoff: DialBackoff::default(),
             not_before: Instant::now(),
-            dialling: None,
+            pending_message: None,
         });
-        if wanted.dialling.is_none()
-            && (wanted.not_before > Instant::now() || busy >= WANTED_DIALS_MAX)
+        if target.pending_message.is_none()
+            && (target.not_before > Instant::now() || in_progress >= GOSSIP_DIALS_MAX)
         {
             return false;
         }
-        let dials = wanted.dialling.replace(message).is_some();
+        let already_dialling = target.pending_message.replace(message).is_some();
         drop(state);
-        if !dials {
-            let dial = dial_wanted(self.clone(), address);
-            self.errand("dial for gossip", self.stop.clone(), dial);
+        if !already_dialling {
+            let dial = run_gossip_dial(self.clone(), address);
+            self.spawn_background("dial for gossip", self.stop.clone(), dial);
         }
         true
     }
 }
 
 /// Forgets idle addresses until one more fits.
-fn make_room(wanted: &mut BTreeMap<SocketAddr, GossipTarget>, address: SocketAddr) {
-    while wanted.len() >= WANTED_MAX && !wanted.contains_key(&address) {
-        let idle = wanted.iter().filter(|(_, wanted)| wanted.dialling.is_none());
-        let Some((&soonest, _)) = idle.min_by_key(|(_, wanted)| wanted.not_before) else { return };
-        wanted.remove(&soonest);
+fn evict_idle(targets: &mut BTreeMap<SocketAddr, GossipTarget>, address: SocketAddr) {
+    while targets.len() >= GOSSIP_TARGETS_MAX && !targets.contains_key(&address) {
+        let idle = targets.iter().filter(|(_, targets)| targets.pending_message.is_none());
+        let Some((&soonest, _)) = idle.min_by_key(|(_, targets)| targets.not_before) else {
+            return;
+        };
+        targets.remove(&soonest);
     }
 }
 
-async fn dial_wanted(mesh: Arc<Mesh>, address: SocketAddr) {
+async fn run_gossip_dial(mesh: Arc<Mesh>, address: SocketAddr) {
     let outcome = dial(&mesh, address).await;
-    let own = mesh.note_met(address, &outcome) == Some(mesh.me());
+    let is_self_dial = mesh.record_dial(address, &outcome) == Some(mesh.incarnation());
     let mut state = lock(&mesh.dials.state);
-    let Some(wanted) = state.wanted.get_mut(&address) else { return };
-    let message = wanted.dialling.take();
+    let Some(target) = state.gossip_targets.get_mut(&address) else { return };
+    let message = target.pending_message.take();
     match outcome {
         Ok(link) => {
             let sent = message.map(|message| link.push_control(&LinkFrame::Gossip(message)));
             if matches!(sent, Some(Err(_))) {
                 mesh.counters.gossip_dropped.add(1);
             }
-            state.wanted.remove(&address);
+            state.gossip_targets.remove(&address);
         }
         Err(_) => {
-            let pause = if own { OWN_PAUSE } else { wanted.backoff.pause() };
-            wanted.not_before = Instant::now() + pause;
-            wanted.backoff.failed();
+            let delay = if is_self_dial { SELF_DIAL_BACKOFF } else { target.backoff.delay() };
+            target.not_before = Instant::now() + delay;
+            target.backoff.record_failure();
             mesh.counters.gossip_dropped.add(1);
         }
     }
@@ -248,44 +255,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_between_their_bounds() {
+    fn the_backoff_doubles_within_its_bounds() {
         for failures in 0..40 {
-            let pause = DialBackoff { failures }.pause();
-            let longest = BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
-            assert!(pause >= longest / 2 && pause <= longest, "{failures}: {pause:?}");
+            let delay = DialBackoff { failures }.delay();
+            let nominal = BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
+            assert!(delay >= nominal / 2 && delay <= nominal, "{failures}: {delay:?}");
         }
-        assert!(DialBackoff { failures: 40 }.pause() >= BACKOFF_MAX / 2);
+        assert!(DialBackoff { failures: 40 }.delay() >= BACKOFF_MAX / 2);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_few_slow_dials_to_members_hold_up_those_of_their_kind_and_no_others() {
-        let (dials, begun) = (Dials::default(), &Mutex::new(Vec::new()));
-        let [first, again] = [false, true].map(|has_failed| DialKind::Member { has_failed });
-        let kinds = [again, first, DialKind::Address];
+    async fn slow_member_dials_delay_only_dials_of_the_same_kind() {
+        let (dials, started) = (Dials::default(), &Mutex::new(Vec::new()));
+        let [first, retry] = [false, true].map(|has_failed| DialKind::Member { has_failed });
+        let kinds = [retry, first, DialKind::Address];
         let dial = |kind| async move {
-            lock(begun).push(kind);
+            lock(started).push(kind);
             std::future::pending().await
         };
-        let turns =
-            kinds.repeat(50).into_iter().map(|kind| dials.in_turn(kind, || true, dial(kind)));
-        let all = futures_util::future::join_all(turns);
+        let attempts =
+            kinds.repeat(50).into_iter().map(|kind| dials.with_permit(kind, || true, dial(kind)));
+        let all = futures_util::future::join_all(attempts);
         assert!(timeout(Duration::from_secs(1), all).await.is_err());
-        let counts = kinds.map(|kind| lock(begun).iter().filter(|it| **it == kind).count());
-        assert_eq!(counts, [OF_MEMBERS_MAX, OF_MEMBERS_MAX, 50]);
+        let counts = kinds.map(|kind| lock(started).iter().filter(|it| **it == kind).count());
+        assert_eq!(counts, [MEMBER_DIALS_MAX, MEMBER_DIALS_MAX, 50]);
     }
 
     #[test]
-    fn addresses_in_use_are_not_forgotten() {
+    fn addresses_with_a_dial_in_progress_are_not_evicted() {
         let now = Instant::now();
         let address = |i: usize| SocketAddr::from(([10, 0, (i / 256) as u8, i as u8], 1));
-        let wanted = |i: usize| GossipTarget {
+        let target = |i: usize| GossipTarget {
             backoff: DialBackoff::default(),
             not_before: now + Duration::from_secs(i as u64),
-            dialling: (i == 0).then(Bytes::new),
+            pending_message: (i == 0).then(Bytes::new),
         };
-        let mut all: BTreeMap<_, _> = (0..WANTED_MAX).map(|i| (address(i), wanted(i))).collect();
-        make_room(&mut all, address(WANTED_MAX));
-        assert_eq!(all.len(), WANTED_MAX - 1);
+        let mut all: BTreeMap<_, _> =
+            (0..GOSSIP_TARGETS_MAX).map(|i| (address(i), target(i))).collect();
+        evict_idle(&mut all, address(GOSSIP_TARGETS_MAX));
+        assert_eq!(all.len(), GOSSIP_TARGETS_MAX - 1);
         assert!(all.contains_key(&address(0)) && !all.contains_key(&address(1)));
     }
 }

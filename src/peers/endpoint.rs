@@ -11,17 +11,17 @@ use quinn::{Connecting, ConnectionError, Endpoint, Incoming, VarInt};
 use tokio::time::timeout;
 
 use super::Mesh;
-use super::gate::Permit;
-use super::greeting::greet;
-use super::identity::ProofSide;
+use super::handshake::establish_link;
+use super::identity::Role;
+use super::limiter::Permit;
 use super::link::Link;
-use super::refusal::{NoLink, Unmet, report};
+use super::refusal::{HandshakeError, HandshakeFailure, report};
 use crate::protocol::link::{CloseCode, Refusal};
 
 /// The part of the program that events of this file name in the log; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::endpoint";
 /// Longest time for the handshake, both hellos and a probe of an older node of the same name.
-pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts until the node closes.
 pub(super) async fn accept(mesh: Arc<Mesh>) {
@@ -46,41 +46,49 @@ fn admit(mesh: &Arc<Mesh>, incoming: Incoming) {
         return;
     }
     let address = incoming.remote_address();
-    let Some(permit) = mesh.gate.enter(address.ip()) else {
-        mesh.counters.turned_away.add(1);
+    let Some(permit) = mesh.limiter.try_acquire(address.ip()) else {
+        mesh.counters.throttled.add(1);
         incoming.refuse();
         return;
     };
     match incoming.accept() {
         Ok(connecting) => {
-            mesh.single(receive(mesh.clone(), connecting, address, permit));
+            mesh.spawn_connection_task(handle_incoming(mesh.clone(), connecting, address, permit));
         }
         Err(error) => tracing::debug!(target: LOG, %address, %error, "link.failed"),
     }
 }
 
-async fn receive(mesh: Arc<Mesh>, connecting: Connecting, address: SocketAddr, permit: Permit) {
-    let met = meet(&mesh, connecting, ProofSide::Acceptor).await;
-    let Err(failure) = met else { return };
-    report(&mesh, ProofSide::Acceptor, address, &failure).await;
-    if failure.unmet != Unmet::Refusing(Refusal::AlreadyLinked) {
+async fn handle_incoming(
+    mesh: Arc<Mesh>,
+    connecting: Connecting,
+    address: SocketAddr,
+    permit: Permit,
+) {
+    let result = complete_handshake(&mesh, connecting, Role::Acceptor).await;
+    let Err(failure) = result else { return };
+    report(&mesh, Role::Acceptor, address, &failure).await;
+    if failure.error != HandshakeError::RefusedByUs(Refusal::AlreadyLinked) {
         mesh.stop.run_until_cancelled(permit.penalise()).await;
     }
 }
 
 /// Dials an address once.
-pub(super) async fn dial(mesh: &Arc<Mesh>, address: SocketAddr) -> Result<Arc<Link>, NoLink> {
+pub(super) async fn dial(
+    mesh: &Arc<Mesh>,
+    address: SocketAddr,
+) -> Result<Arc<Link>, HandshakeFailure> {
     dial_from(mesh, &mesh.endpoint, address).await
 }
 
 /// Dials an address once, from a new port. A service that leads to several nodes keeps leading the same port
 /// to the same node. Only a node with lifelines does so: it has the machine's own network.
-pub(super) async fn dial_afresh(
+pub(super) async fn dial_from_new_port(
     mesh: &Arc<Mesh>,
     address: SocketAddr,
-) -> Result<Arc<Link>, NoLink> {
-    let ip = mesh.endpoint.local_addr().ok().filter(|_| mesh.lifelines.are_kept());
-    match ip.map(|own| mesh.dialler.endpoint(own.ip())) {
+) -> Result<Arc<Link>, HandshakeFailure> {
+    let ip = mesh.endpoint.local_addr().ok().filter(|_| mesh.liveness.is_enabled());
+    match ip.map(|local| mesh.dialler.endpoint(local.ip())) {
         Some(Ok(endpoint)) => dial_from(mesh, &endpoint, address).await,
         Some(Err(error)) => {
             tracing::debug!(target: LOG, %error, "link.no_new_port");
@@ -94,31 +102,33 @@ async fn dial_from(
     mesh: &Arc<Mesh>,
     endpoint: &Endpoint,
     address: SocketAddr,
-) -> Result<Arc<Link>, NoLink> {
+) -> Result<Arc<Link>, HandshakeFailure> {
     mesh.counters.dials.add(1);
-    let met = match endpoint.connect(address, &mesh.tls.server_name) {
-        Ok(connecting) => meet(mesh, connecting, ProofSide::Dialler).await,
-        Err(error) => Err(NoLink { peer: None, unmet: Unmet::Failed(error.to_string()) }),
+    let result = match endpoint.connect(address, &mesh.tls.server_name) {
+        Ok(connecting) => complete_handshake(mesh, connecting, Role::Dialler).await,
+        Err(error) => {
+            Err(HandshakeFailure { peer: None, error: HandshakeError::Other(error.to_string()) })
+        }
     };
-    if let Err(failure) = &met {
-        report(mesh, ProofSide::Dialler, address, failure).await;
+    if let Err(failure) = &result {
+        report(mesh, Role::Dialler, address, failure).await;
     }
-    met
+    result
 }
 
 /// Makes a link of a connection: handshake and hellos must be done in time.
-async fn meet(
+async fn complete_handshake(
     mesh: &Arc<Mesh>,
     connecting: Connecting,
-    side: ProofSide,
-) -> Result<Arc<Link>, NoLink> {
-    let deadline = tokio::time::Instant::now() + GREETING_TIMEOUT;
-    let late = NoLink { peer: None, unmet: Unmet::Late };
-    let connection = match timeout(GREETING_TIMEOUT, connecting).await {
-        Ok(Err(ConnectionError::TimedOut)) | Err(_) => return Err(late),
-        Ok(connected) => connected.map_err(|e| NoLink { peer: None, unmet: e.into() })?,
+    role: Role,
+) -> Result<Arc<Link>, HandshakeFailure> {
+    let deadline = tokio::time::Instant::now() + HANDSHAKE_TIMEOUT;
+    let timed_out = HandshakeFailure { peer: None, error: HandshakeError::TimedOut };
+    let connection = match timeout(HANDSHAKE_TIMEOUT, connecting).await {
+        Ok(Err(ConnectionError::TimedOut)) | Err(_) => return Err(timed_out),
+        Ok(connected) => connected.map_err(|e| HandshakeFailure { peer: None, error: e.into() })?,
     };
-    match tokio::time::timeout_at(deadline, greet(mesh, &connection, side)).await {
+    match tokio::time::timeout_at(deadline, establish_link(mesh, &connection, role)).await {
         Ok(Ok(link)) => Ok(link),
         Ok(Err(failure)) => {
             // This has no effect on a connection that was already closed with a reason.
@@ -126,9 +136,9 @@ async fn meet(
             Err(failure)
         }
         Err(_) => {
-            let code = CloseCode::Late;
+            let code = CloseCode::HandshakeTimeout;
             connection.close(VarInt::from_u32(code as u32), code.to_string().as_bytes());
-            Err(late)
+            Err(timed_out)
         }
     }
 }

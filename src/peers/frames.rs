@@ -10,18 +10,18 @@ pub use crate::protocol::peer::FRAME_BYTES_MAX;
 use crate::protocol::peer::PeerFrame;
 
 /// Longest content of a frame on a lane: kind, relay header, peer frame.
-pub(super) const LANE_BYTES_MAX: usize = RELAY_BYTES + FRAME_BYTES_MAX;
+pub(super) const LANE_FRAME_BYTES_MAX: usize = RELAY_HEADER_BYTES + FRAME_BYTES_MAX;
 /// Pieces of a stream that are read at once: some 45 KB. That is small for a batch, and enough to be worth a
 /// wake-up.
 const CHUNKS_MAX: usize = 32;
 
 /// Most frames fit into this, so their buffer needn't grow.
-const SMALL_BYTES: usize = 256;
+const INITIAL_CAPACITY: usize = 256;
 
 const LENGTH_BYTES: usize = 4;
 const DIRECT: u8 = 0;
 const RELAY: u8 = 1;
-const RELAY_BYTES: usize = 1 + 16 + 16;
+const RELAY_HEADER_BYTES: usize = 1 + 16 + 16;
 
 /// Why a frame could not be written or read.
 #[derive(Debug, Error)]
@@ -36,7 +36,7 @@ pub enum FrameError {
     },
     /// An empty frame, or a kind that this version doesn't have.
     #[error("a frame of an unknown kind")]
-    Kind,
+    UnknownKind,
     /// Not a peer frame.
     #[error("a peer frame could not be read: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
@@ -48,7 +48,7 @@ pub enum FrameError {
     Link(#[from] LinkFrameError),
     /// The peer ended a stream that lives as long as the link.
     #[error("a stream of the link was ended")]
-    Ended,
+    StreamClosed,
     /// The stream broke, mostly together with the connection.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -75,8 +75,8 @@ impl WireFrame {
 
     /// An encoded peer frame that goes through one other node.
     pub(super) fn relay(to: Incarnation, origin: Incarnation, frame: Bytes) -> Self {
-        let mut head = BytesMut::with_capacity(LENGTH_BYTES + RELAY_BYTES);
-        head.put_u32_le((RELAY_BYTES + frame.len()) as u32);
+        let mut head = BytesMut::with_capacity(LENGTH_BYTES + RELAY_HEADER_BYTES);
+        head.put_u32_le((RELAY_HEADER_BYTES + frame.len()) as u32);
         head.put_u8(RELAY);
         head.put_u128_le(to.0);
         head.put_u128_le(origin.0);
@@ -89,14 +89,14 @@ pub(super) struct EncodedFrame(Bytes);
 
 impl EncodedFrame {
     pub(super) fn new(frame: &PeerFrame) -> Result<Self, FrameError> {
-        let mut bytes = Vec::with_capacity(SMALL_BYTES);
+        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
         bytes.extend_from_slice(&[0; LENGTH_BYTES + 1]);
         frame.encode(&mut bytes)?;
-        let content = bytes.len() - LENGTH_BYTES;
-        if content > FRAME_BYTES_MAX {
-            return Err(FrameError::TooLong { bytes: content, limit: FRAME_BYTES_MAX });
+        let payload_len = bytes.len() - LENGTH_BYTES;
+        if payload_len > FRAME_BYTES_MAX {
+            return Err(FrameError::TooLong { bytes: payload_len, limit: FRAME_BYTES_MAX });
         }
-        bytes[..LENGTH_BYTES].copy_from_slice(&(content as u32).to_le_bytes());
+        bytes[..LENGTH_BYTES].copy_from_slice(&(payload_len as u32).to_le_bytes());
         bytes[LENGTH_BYTES] = DIRECT;
         Ok(Self(bytes.into()))
     }
@@ -128,14 +128,14 @@ pub enum LaneFrame {
 
 impl LaneFrame {
     /// Reads the content of a frame.
-    pub fn read(mut content: Bytes) -> Result<Self, FrameError> {
-        match content.try_get_u8() {
-            Ok(DIRECT) => Ok(Self::Direct(decode(&content)?)),
-            Ok(RELAY) if content.len() >= RELAY_BYTES - 1 => {
-                let (to, origin) = (content.get_u128_le(), content.get_u128_le());
-                Ok(Self::Relay { to: Incarnation(to), origin: Incarnation(origin), frame: content })
+    pub fn parse(mut payload: Bytes) -> Result<Self, FrameError> {
+        match payload.try_get_u8() {
+            Ok(DIRECT) => Ok(Self::Direct(decode(&payload)?)),
+            Ok(RELAY) if payload.len() >= RELAY_HEADER_BYTES - 1 => {
+                let (to, origin) = (payload.get_u128_le(), payload.get_u128_le());
+                Ok(Self::Relay { to: Incarnation(to), origin: Incarnation(origin), frame: payload })
             }
-            _ => Err(FrameError::Kind),
+            _ => Err(FrameError::UnknownKind),
         }
     }
 }
@@ -161,39 +161,39 @@ impl FrameReader {
     }
 
     /// Waits for at least one complete frame and takes all that are complete.
-    pub(super) async fn batch(&mut self, frames: &mut Vec<Bytes>) -> Result<(), FrameError> {
-        self.split(frames)?;
+    pub(super) async fn read_batch(&mut self, frames: &mut Vec<Bytes>) -> Result<(), FrameError> {
+        self.take_buffered(frames)?;
         while frames.is_empty() {
             let read = self.stream.read_chunks(&mut self.chunks).await?;
-            for n in 0..read.ok_or(FrameError::Ended)? {
+            for n in 0..read.ok_or(FrameError::StreamClosed)? {
                 let mut chunk = std::mem::take(&mut self.chunks[n]);
                 // Most frames came in one piece, which needs no copy.
                 while self.buffer.is_empty()
-                    && let Some(bytes) = first(&chunk, self.limit)?
+                    && let Some(bytes) = complete_frame_len(&chunk, self.limit)?
                 {
                     chunk.advance(LENGTH_BYTES);
                     frames.push(chunk.split_to(bytes));
                 }
                 self.buffer.extend_from_slice(&chunk);
-                self.split(frames)?;
+                self.take_buffered(frames)?;
             }
         }
         Ok(())
     }
 
     /// One frame; what follows stays for the next call.
-    pub(super) async fn one(&mut self) -> Result<Bytes, FrameError> {
+    pub(super) async fn read_frame(&mut self) -> Result<Bytes, FrameError> {
         loop {
-            if let Some(frame) = cut(&mut self.buffer, self.limit)? {
+            if let Some(frame) = split_frame(&mut self.buffer, self.limit)? {
                 return Ok(frame);
             }
             let chunk = self.stream.read_chunk(CHUNKS_MAX * 1024, true).await?;
-            self.buffer.extend_from_slice(&chunk.ok_or(FrameError::Ended)?.bytes);
+            self.buffer.extend_from_slice(&chunk.ok_or(FrameError::StreamClosed)?.bytes);
         }
     }
 
-    fn split(&mut self, frames: &mut Vec<Bytes>) -> Result<(), FrameError> {
-        while let Some(frame) = cut(&mut self.buffer, self.limit)? {
+    fn take_buffered(&mut self, frames: &mut Vec<Bytes>) -> Result<(), FrameError> {
+        while let Some(frame) = split_frame(&mut self.buffer, self.limit)? {
             frames.push(frame);
         }
         Ok(())
@@ -202,7 +202,7 @@ impl FrameReader {
 
 /// How many bytes the content of the first frame has, if it is complete. The length is checked before
 /// anything is kept for the frame.
-fn first(bytes: &[u8], limit: usize) -> Result<Option<usize>, FrameError> {
+fn complete_frame_len(bytes: &[u8], limit: usize) -> Result<Option<usize>, FrameError> {
     let Some((head, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let bytes = u32::from_le_bytes(*head) as usize;
     if bytes > limit {
@@ -212,8 +212,8 @@ fn first(bytes: &[u8], limit: usize) -> Result<Option<usize>, FrameError> {
 }
 
 /// Takes a complete frame. The buffer never holds more than came.
-pub fn cut(buffer: &mut BytesMut, limit: usize) -> Result<Option<Bytes>, FrameError> {
-    let Some(bytes) = first(buffer, limit)? else { return Ok(None) };
+pub fn split_frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Bytes>, FrameError> {
+    let Some(bytes) = complete_frame_len(buffer, limit)? else { return Ok(None) };
     buffer.advance(LENGTH_BYTES);
     Ok(Some(buffer.split_to(bytes).freeze()))
 }
@@ -224,19 +224,19 @@ mod tests {
 
     const FRAME: PeerFrame = PeerFrame::NotOwner { number: 7, owner: None };
 
-    fn bytes(wire: &WireFrame) -> BytesMut {
-        BytesMut::from(&[&wire.head[..], &wire.body[..]].concat()[..])
+    fn bytes(frame: &WireFrame) -> BytesMut {
+        BytesMut::from(&[&frame.head[..], &frame.body[..]].concat()[..])
     }
 
     #[test]
-    fn a_frame_survives_the_wire_directly_and_relayed() {
+    fn direct_and_relayed_frames_round_trip() {
         let encoded = EncodedFrame::new(&FRAME).unwrap();
         let mut stream = bytes(&encoded.direct());
         stream.unsplit(bytes(&encoded.relay(Incarnation(1), Incarnation(2))));
-        let direct = cut(&mut stream, 100).unwrap().unwrap();
-        assert_eq!(LaneFrame::read(direct).unwrap(), LaneFrame::Direct(FRAME));
-        let relayed = cut(&mut stream, 100).unwrap().unwrap();
-        let LaneFrame::Relay { to, origin, frame } = LaneFrame::read(relayed).unwrap() else {
+        let direct = split_frame(&mut stream, 100).unwrap().unwrap();
+        assert_eq!(LaneFrame::parse(direct).unwrap(), LaneFrame::Direct(FRAME));
+        let relayed = split_frame(&mut stream, 100).unwrap().unwrap();
+        let LaneFrame::Relay { to, origin, frame } = LaneFrame::parse(relayed).unwrap() else {
             panic!("not relayed");
         };
         assert_eq!((to, origin), (Incarnation(1), Incarnation(2)));
@@ -245,23 +245,26 @@ mod tests {
     }
 
     #[test]
-    fn a_length_over_the_limit_is_refused_before_its_content_came() {
+    fn a_length_over_the_limit_is_refused_before_the_payload_arrives() {
         let mut stream = BytesMut::from(&[0xff; 4][..]);
-        assert!(matches!(cut(&mut stream, 100), Err(FrameError::TooLong { limit: 100, .. })));
+        assert!(matches!(
+            split_frame(&mut stream, 100),
+            Err(FrameError::TooLong { limit: 100, .. })
+        ));
     }
 
     #[test]
-    fn part_of_a_frame_waits_for_the_rest() {
-        let whole = bytes(&EncodedFrame::new(&FRAME).unwrap().direct());
-        for len in 0..whole.len() {
-            assert_eq!(cut(&mut BytesMut::from(&whole[..len]), 100).unwrap(), None);
+    fn a_partial_frame_is_not_returned() {
+        let complete = bytes(&EncodedFrame::new(&FRAME).unwrap().direct());
+        for len in 0..complete.len() {
+            assert_eq!(split_frame(&mut BytesMut::from(&complete[..len]), 100).unwrap(), None);
         }
     }
 
     #[test]
-    fn foreign_content_is_an_error_not_a_panic() {
-        for content in [&[][..], &[0], &[1; 32], &[2, 1], &[0, 0xc1]] {
-            assert!(LaneFrame::read(Bytes::copy_from_slice(content)).is_err(), "{content:?}");
+    fn a_malformed_payload_is_an_error_not_a_panic() {
+        for payload in [&[][..], &[0], &[1; 32], &[2, 1], &[0, 0xc1]] {
+            assert!(LaneFrame::parse(Bytes::copy_from_slice(payload)).is_err(), "{payload:?}");
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::protocol::link::{GOSSIP_BYTES_MAX, LinkFrame};
 /// The part of the program that events of this file name in the log; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::gossip";
 /// Messages that may wait between gossip and this shell, each way: one round of 100 nodes.
-const QUEUE: usize = 512;
+const QUEUE_CAPACITY: usize = 512;
 
 /// The ends of both queues that gossip holds.
 #[derive(Debug)]
@@ -25,29 +25,29 @@ pub struct GossipQueues {
 }
 
 /// The ends of both queues that stay here.
-pub(super) struct Ends {
+pub(super) struct TransportQueues {
     pub(super) outgoing: mpsc::Receiver<(SocketAddr, Bytes)>,
     pub(super) incoming: mpsc::Sender<(SocketAddr, Bytes)>,
 }
 
-pub(super) fn channels() -> (GossipQueues, Ends) {
-    let (out_in, out_out) = mpsc::channel(QUEUE);
-    let (in_in, in_out) = mpsc::channel(QUEUE);
-    let gossip = GossipQueues { outgoing: out_in, incoming: in_out };
-    (gossip, Ends { outgoing: out_out, incoming: in_in })
+pub(super) fn channels() -> (GossipQueues, TransportQueues) {
+    let (outgoing_tx, outgoing_rx) = mpsc::channel(QUEUE_CAPACITY);
+    let (incoming_tx, incoming_rx) = mpsc::channel(QUEUE_CAPACITY);
+    let gossip = GossipQueues { outgoing: outgoing_tx, incoming: incoming_rx };
+    (gossip, TransportQueues { outgoing: outgoing_rx, incoming: incoming_tx })
 }
 
 /// Sends gossip's messages until gossip closes its queue.
-pub(super) async fn pump(mesh: Arc<Mesh>, mut outgoing: mpsc::Receiver<(SocketAddr, Bytes)>) {
+pub(super) async fn send_loop(mesh: Arc<Mesh>, mut outgoing: mpsc::Receiver<(SocketAddr, Bytes)>) {
     while let Some((address, message)) = outgoing.recv().await {
-        if !mesh.gossip_goes(address, message) {
+        if !mesh.try_send_gossip(address, message) {
             mesh.counters.gossip_dropped.add(1);
         }
     }
 }
 
 impl Mesh {
-    fn gossip_goes(self: &Arc<Self>, address: SocketAddr, message: Bytes) -> bool {
+    fn try_send_gossip(self: &Arc<Self>, address: SocketAddr, message: Bytes) -> bool {
         if message.len() > GOSSIP_BYTES_MAX {
             let (bytes, limit) = (message.len(), GOSSIP_BYTES_MAX);
             tracing::warn!(target: LOG, bytes, limit, "gossip.too_long");
@@ -55,11 +55,11 @@ impl Mesh {
         }
         match self.link_at(address) {
             Some(link) => link.push_control(&LinkFrame::Gossip(message)).is_ok(),
-            None => self.want(address, message),
+            None => self.dial_for_gossip(address, message),
         }
     }
 
-    pub(super) fn gossip_came(&self, from: SocketAddr, message: Bytes) {
+    pub(super) fn handle_gossip(&self, from: SocketAddr, message: Bytes) {
         if self.gossip_in.try_send((from, message)).is_err() {
             self.counters.gossip_dropped.add(1);
         }

@@ -8,7 +8,9 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use ring::{hkdf, hmac};
 use thiserror::Error;
 
-pub use super::tls::{CertFault, Date, Keyring, Reminder, Renewal, Trouble, Validity, ending};
+pub use super::tls::{
+    CertError, CertWarning, Date, Keyring, Renewal, Validity, WarningThrottle, expiring_soon,
+};
 use crate::protocol::ids::NodeId;
 
 /// Bytes that `orbweb secret` draws.
@@ -22,7 +24,7 @@ const SECRET_BYTES_MAX: usize = 1024;
 const SECRET_DISTINCT_MIN: usize = 8;
 
 /// Base64 with or without padding.
-const LENIENT: GeneralPurpose = GeneralPurpose::new(
+const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
@@ -59,7 +61,7 @@ impl Secret {
     pub fn generate() -> Self {
         loop {
             let bytes: [u8; SECRET_BYTES] = rand::random();
-            if let Ok(secret) = Self::check(bytes.to_vec()) {
+            if let Ok(secret) = Self::validate(bytes.to_vec()) {
                 return secret;
             }
         }
@@ -67,11 +69,11 @@ impl Secret {
 
     /// Reads a secret as `orbweb secret` prints it; white space around it is ignored.
     pub fn parse(text: &str) -> Result<Self, SecretError> {
-        let bytes = LENIENT.decode(text.trim()).map_err(|_| SecretError::NotBase64)?;
-        Self::check(bytes)
+        let bytes = LENIENT_BASE64.decode(text.trim()).map_err(|_| SecretError::NotBase64)?;
+        Self::validate(bytes)
     }
 
-    fn check(bytes: Vec<u8>) -> Result<Self, SecretError> {
+    fn validate(bytes: Vec<u8>) -> Result<Self, SecretError> {
         let mut seen = [false; 256];
         bytes.iter().for_each(|&byte| seen[usize::from(byte)] = true);
         let distinct = seen.iter().filter(|&&seen| seen).count();
@@ -84,7 +86,7 @@ impl Secret {
     }
 
     /// The secret as text, for the operator who asked for it.
-    pub fn reveal(&self) -> String {
+    pub fn expose(&self) -> String {
         STANDARD.encode(&self.0)
     }
 
@@ -156,13 +158,13 @@ impl NodeCredentials {
 
 /// One end of a connection. A proof of one end proves nothing for the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ProofSide {
+pub(super) enum Role {
     Dialler,
     Acceptor,
 }
 
-impl ProofSide {
-    pub(super) fn other(self) -> Self {
+impl Role {
+    pub(super) fn opposite(self) -> Self {
         match self {
             Self::Dialler => Self::Acceptor,
             Self::Acceptor => Self::Dialler,
@@ -198,8 +200,8 @@ impl ProofKeys {
     /// Whether one of the proofs was made with one of the secrets; compares in constant time.
     pub(super) fn verify(&self, session: &[u8], node: &NodeId, proofs: &[bytes::Bytes]) -> bool {
         let message = Self::message(session, node);
-        let fits = |key, proof: &bytes::Bytes| hmac::verify(key, &message, proof).is_ok();
-        self.0.iter().any(|key| proofs.iter().any(|proof| fits(key, proof)))
+        let is_valid = |key, proof: &bytes::Bytes| hmac::verify(key, &message, proof).is_ok();
+        self.0.iter().any(|key| proofs.iter().any(|proof| is_valid(key, proof)))
     }
 
     fn message(session: &[u8], node: &NodeId) -> Vec<u8> {
@@ -213,14 +215,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generated_secret_survives_text() {
+    fn a_generated_secret_round_trips_through_base64() {
         let secret = Secret::generate();
-        assert_eq!(Secret::parse(&format!(" {}\n", secret.reveal())), Ok(secret.clone()));
-        assert_eq!(Secret::parse(secret.reveal().trim_end_matches('=')), Ok(secret));
+        assert_eq!(Secret::parse(&format!(" {}\n", secret.expose())), Ok(secret.clone()));
+        assert_eq!(Secret::parse(secret.expose().trim_end_matches('=')), Ok(secret));
     }
 
     #[test]
-    fn weak_secrets_are_refused_naming_the_command() {
+    fn weak_secrets_are_refused_and_the_error_names_the_command() {
         let weak = [
             ("no base64!", SecretError::NotBase64),
             (&STANDARD.encode([7; 15]), SecretError::TooShort(15)),
@@ -237,8 +239,8 @@ mod tests {
     #[test]
     fn debug_output_hides_the_secret() {
         let secret = Secret::generate();
-        let shown = format!("{:?}", NodeCredentials::new(secret.clone()));
-        assert!(!shown.contains(&secret.reveal()), "{shown}");
+        let output = format!("{:?}", NodeCredentials::new(secret.clone()));
+        assert!(!output.contains(&secret.expose()), "{output}");
     }
 
     #[test]

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::task::JoinSet;
 
-use super::backlog::{BacklogBounds, LinkBacklog};
-use super::frames::{FrameError, FrameReader, LANE_BYTES_MAX, LaneFrame, decode};
-use super::link::{Link, LinkEnd};
+use super::backlog::{BacklogLimits, LinkBacklog};
+use super::frames::{FrameError, FrameReader, LANE_FRAME_BYTES_MAX, LaneFrame, decode};
+use super::link::{Link, LinkCloseReason};
 use super::{Mesh, PeerEvent};
 use crate::protocol::ids::Incarnation;
 use crate::protocol::link::{CloseCode, LinkFrame};
@@ -18,50 +18,50 @@ use crate::protocol::peer::{Lane, PeerFrame};
 /// The part of the program that events of this file name in the log; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lanes";
 /// The lanes and the first byte of their streams; [`LINK_STREAM`] is the link's own.
-pub(super) const LANES: [(Lane, u8, BacklogBounds); 3] = [
-    (Lane::Control, 1, BacklogBounds::CONTROL),
-    (Lane::Data, 2, BacklogBounds::DATA),
-    (Lane::Bulk, 3, BacklogBounds::BULK),
+pub(super) const LANES: [(Lane, u8, BacklogLimits); 3] = [
+    (Lane::Control, 1, BacklogLimits::CONTROL),
+    (Lane::Data, 2, BacklogLimits::DATA),
+    (Lane::Bulk, 3, BacklogLimits::BULK),
 ];
 /// First byte of the link's own stream.
 pub(super) const LINK_STREAM: u8 = 0;
 
 /// The link's own streams, over which the hellos went.
-pub(super) struct OwnStream {
+pub(super) struct LinkStream {
     pub(super) send: SendStream,
     pub(super) receive: FrameReader,
 }
 
-/// Runs a link to its end. `before` is the earlier link to the same name: its `Down` comes before the `Up` of
+/// Runs a link to its end. `previous` is the earlier link to the same name: its `Down` comes before the `Up` of
 /// this one.
 pub(super) async fn run(
     mesh: Arc<Mesh>,
     link: Arc<Link>,
-    own: OwnStream,
-    before: Option<Arc<Link>>,
+    link_stream: LinkStream,
+    previous: Option<Arc<Link>>,
 ) {
     let mut tasks = JoinSet::new();
     let writer = link.clone();
-    tasks.spawn(async move { write(&writer, &writer.own, own.send).await });
-    tasks.spawn(read_own(mesh.clone(), link.clone(), own.receive));
+    tasks.spawn(async move { write(&writer, &writer.link_backlog, link_stream.send).await });
+    tasks.spawn(read_link_stream(mesh.clone(), link.clone(), link_stream.receive));
     let (id, url) = (link.id.clone(), link.url.clone());
     let up = PeerEvent::Up { id, version: link.version, address: link.address, url };
-    let told = tokio::select! {
-        told = announce(&mesh, before.as_deref(), up) => told,
+    let announced = tokio::select! {
+        announced = announce(&mesh, previous.as_deref(), up) => announced,
         _ = link.connection.closed() => false,
     };
-    let why = if told {
-        mesh.answered.note(link.address, link.id.incarnation);
+    let reason = if announced {
+        mesh.address_cache.insert(link.address, link.id.incarnation);
         let (peer, address, dialled) = (&link.id, link.address, link.dialled);
         tracing::info!(target: LOG, %peer, %address, dialled, "link.up");
         tasks.spawn(write_lanes(link.clone()));
         tasks.spawn(accept_lanes(mesh.clone(), link.clone()));
-        first_end(&mut tasks, &link).await
+        first_close_reason(&mut tasks, &link).await
     } else {
-        LinkEnd::Closed
+        LinkCloseReason::Closed
     };
-    let why = link.given_up().cloned().unwrap_or(why);
-    if let LinkEnd::Invalid(error) = &why {
+    let reason = link.local_close_reason().cloned().unwrap_or(reason);
+    if let LinkCloseReason::ProtocolViolation(error) = &reason {
         tracing::warn!(target: LOG, peer = %link.id, error, "link.invalid");
         link.close(CloseCode::Invalid);
     } else {
@@ -69,44 +69,51 @@ pub(super) async fn run(
     }
     tasks.shutdown().await;
     mesh.registry.remove(&link);
-    if told {
-        tracing::info!(target: LOG, peer = %link.id, %why, "link.down");
-        let down = PeerEvent::Down { id: link.id.clone(), why };
-        mesh.event(down).await;
+    if announced {
+        tracing::info!(target: LOG, peer = %link.id, why = %reason, "link.down");
+        let down = PeerEvent::Down { id: link.id.clone(), reason };
+        mesh.emit(down).await;
     }
-    end_of(before.as_deref()).await; // not awaited yet if this link ended before its `Up`
+    wait_until_finished(previous.as_deref()).await; // not awaited yet if this link ended before its `Up`
     mesh.registry.forget(&link);
-    link.ended.cancel();
+    link.finished.cancel();
 }
 
-async fn announce(mesh: &Mesh, before: Option<&Link>, up: PeerEvent) -> bool {
-    end_of(before).await;
-    mesh.event(up).await
+async fn announce(mesh: &Mesh, previous: Option<&Link>, up: PeerEvent) -> bool {
+    wait_until_finished(previous).await;
+    mesh.emit(up).await
 }
 
-async fn end_of(before: Option<&Link>) {
-    if let Some(before) = before {
-        before.ended.cancelled().await;
+async fn wait_until_finished(previous: Option<&Link>) {
+    if let Some(previous) = previous {
+        previous.finished.cancelled().await;
     }
 }
 
 /// The first reason to end; the connection's own reason if it has one.
-async fn first_end(tasks: &mut JoinSet<Result<(), LinkEnd>>, link: &Link) -> LinkEnd {
+async fn first_close_reason(
+    tasks: &mut JoinSet<Result<(), LinkCloseReason>>,
+    link: &Link,
+) -> LinkCloseReason {
     loop {
-        let end = match tasks.join_next().await {
+        let close_reason = match tasks.join_next().await {
             Some(Ok(Ok(()))) => continue,
-            Some(Ok(Err(end))) => end,
-            Some(Err(error)) => LinkEnd::Lost(error.to_string()),
-            None => LinkEnd::Lost("no stream is left".to_owned()),
+            Some(Ok(Err(close_reason))) => close_reason,
+            Some(Err(error)) => LinkCloseReason::Lost(error.to_string()),
+            None => LinkCloseReason::Lost("no stream is left".to_owned()),
         };
-        return match (end, link.connection.close_reason()) {
-            (LinkEnd::Lost(_), Some(reason)) => reason.into(),
-            (end, _) => end,
+        return match (close_reason, link.connection.close_reason()) {
+            (LinkCloseReason::Lost(_), Some(reason)) => reason.into(),
+            (close_reason, _) => close_reason,
         };
     }
 }
 
-async fn write(link: &Link, backlog: &LinkBacklog, mut stream: SendStream) -> Result<(), LinkEnd> {
+async fn write(
+    link: &Link,
+    backlog: &LinkBacklog,
+    mut stream: SendStream,
+) -> Result<(), LinkCloseReason> {
     loop {
         let (mut chunks, frames) = backlog.drain().await;
         let bytes: usize = chunks.iter().map(Bytes::len).sum();
@@ -117,26 +124,26 @@ async fn write(link: &Link, backlog: &LinkBacklog, mut stream: SendStream) -> Re
 }
 
 /// Opens a stream whose first byte says what it carries. Control goes before data, and data before bulk.
-pub(super) async fn open(connection: &Connection, kind: u8) -> Result<SendStream, LinkEnd> {
+pub(super) async fn open(connection: &Connection, kind: u8) -> Result<SendStream, LinkCloseReason> {
     let mut stream = connection.open_uni().await?;
     let priority = 10 * (LANES.len() as i32 - i32::from(kind));
-    stream.set_priority(priority).map_err(|e| LinkEnd::Lost(e.to_string()))?;
+    stream.set_priority(priority).map_err(|e| LinkCloseReason::Lost(e.to_string()))?;
     stream.write_all(&[kind]).await?;
     Ok(stream)
 }
 
-async fn write_lanes(link: Arc<Link>) -> Result<(), LinkEnd> {
+async fn write_lanes(link: Arc<Link>) -> Result<(), LinkCloseReason> {
     let mut writers = JoinSet::new();
     for (lane, (_, kind, _)) in LANES.into_iter().enumerate() {
         let stream = open(&link.connection, kind).await?;
         let link = link.clone();
         writers.spawn(async move { write(&link, &link.lanes[lane], stream).await });
     }
-    Err(first_end(&mut writers, &link).await)
+    Err(first_close_reason(&mut writers, &link).await)
 }
 
 /// Reads each lane in its own task. A lane whose frames wait for a core holds up no other.
-async fn accept_lanes(mesh: Arc<Mesh>, link: Arc<Link>) -> Result<(), LinkEnd> {
+async fn accept_lanes(mesh: Arc<Mesh>, link: Arc<Link>) -> Result<(), LinkCloseReason> {
     let mut readers = JoinSet::new();
     let mut seen = [false; LANES.len()];
     loop {
@@ -148,11 +155,11 @@ async fn accept_lanes(mesh: Arc<Mesh>, link: Arc<Link>) -> Result<(), LinkEnd> {
                     continue; // a kind of a later version: dropping the stream stops it
                 };
                 if std::mem::replace(&mut seen[index], true) {
-                    return Err(LinkEnd::Invalid(format!("a second stream of kind {kind}")));
+                    return Err(LinkCloseReason::ProtocolViolation(format!("a second stream of kind {kind}")));
                 }
                 readers.spawn(read_lane(mesh.clone(), link.clone(), LANES[index].0, stream));
             }
-            end = first_end(&mut readers, &link), if !readers.is_empty() => return Err(end),
+            close_reason = first_close_reason(&mut readers, &link), if !readers.is_empty() => return Err(close_reason),
         }
     }
 }
@@ -161,7 +168,7 @@ pub(super) async fn first_byte(stream: &mut RecvStream) -> Result<u8, FrameError
     let mut byte = [0];
     match stream.read(&mut byte).await? {
         Some(_) => Ok(byte[0]),
-        None => Err(FrameError::Ended),
+        None => Err(FrameError::StreamClosed),
     }
 }
 
@@ -170,18 +177,18 @@ async fn read_lane(
     link: Arc<Link>,
     lane: Lane,
     stream: RecvStream,
-) -> Result<(), LinkEnd> {
-    let mut reader = FrameReader::new(stream, LANE_BYTES_MAX);
-    let mut contents = Vec::new();
+) -> Result<(), LinkCloseReason> {
+    let mut reader = FrameReader::new(stream, LANE_FRAME_BYTES_MAX);
+    let mut payloads = Vec::new();
     loop {
-        reader.batch(&mut contents).await?;
-        link.received(&contents);
-        let mut direct = Vec::with_capacity(contents.len());
+        reader.read_batch(&mut payloads).await?;
+        link.record_received(&payloads);
+        let mut direct = Vec::with_capacity(payloads.len());
         let mut relayed: Vec<(Incarnation, Vec<PeerFrame>)> = Vec::new();
-        for content in contents.drain(..) {
-            match LaneFrame::read(content)? {
+        for payload in payloads.drain(..) {
+            match LaneFrame::parse(payload)? {
                 LaneFrame::Direct(frame) => direct.push(frame),
-                LaneFrame::Relay { to, origin, frame } if to == mesh.me() => {
+                LaneFrame::Relay { to, origin, frame } if to == mesh.incarnation() => {
                     let frame = decode(&frame)?;
                     match relayed.iter_mut().find(|(from, _)| *from == origin) {
                         Some((_, frames)) => frames.push(frame),
@@ -189,31 +196,31 @@ async fn read_lane(
                     }
                 }
                 LaneFrame::Relay { to, origin, frame } => {
-                    mesh.pass_on(&link, lane, to, origin, frame);
+                    mesh.relay(&link, lane, to, origin, frame);
                 }
             }
         }
         if !direct.is_empty() {
-            mesh.event(PeerEvent::Frames { from: link.id.incarnation, frames: direct }).await;
+            mesh.emit(PeerEvent::Frames { from: link.id.incarnation, frames: direct }).await;
         }
         for (from, frames) in relayed {
-            mesh.event(PeerEvent::Frames { from, frames }).await;
+            mesh.emit(PeerEvent::Frames { from, frames }).await;
         }
     }
 }
 
 /// Reads pings, pongs and gossip. Never waits for a core, so that a busy node still answers.
-async fn read_own(
+async fn read_link_stream(
     mesh: Arc<Mesh>,
     link: Arc<Link>,
     mut reader: FrameReader,
-) -> Result<(), LinkEnd> {
-    let mut contents = Vec::new();
+) -> Result<(), LinkCloseReason> {
+    let mut payloads = Vec::new();
     loop {
-        reader.batch(&mut contents).await?;
-        link.received(&contents);
-        for content in contents.drain(..) {
-            match LinkFrame::decode(&content) {
+        reader.read_batch(&mut payloads).await?;
+        link.record_received(&payloads);
+        for payload in payloads.drain(..) {
+            match LinkFrame::decode(&payload) {
                 Ok(LinkFrame::Ping { number }) => {
                     // If there is no room for a pong, the link is stuck anyway.
                     let _ = link.push_control(&LinkFrame::Pong { number });
@@ -221,9 +228,9 @@ async fn read_own(
                 Ok(LinkFrame::Pong { number }) => {
                     link.pongs.send_modify(|pong| *pong = number.max(*pong));
                 }
-                Ok(LinkFrame::Gossip(message)) => mesh.gossip_came(link.address, message),
+                Ok(LinkFrame::Gossip(message)) => mesh.handle_gossip(link.address, message),
                 Ok(LinkFrame::Hello(_) | LinkFrame::Accept(_)) => {
-                    return Err(LinkEnd::Invalid("a second hello".to_owned()));
+                    return Err(LinkCloseReason::ProtocolViolation("a second hello".to_owned()));
                 }
                 Err(error) => {
                     tracing::debug!(target: LOG, peer = %link.id, %error, "link.unknown_frame")

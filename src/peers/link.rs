@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::{BacklogBounds, BacklogFull, LinkBacklog};
+use super::backlog::{BacklogFull, BacklogLimits, LinkBacklog};
 use super::frames::{FrameError, WireFrame};
 use super::lanes::LANES;
 use super::stats::{LinkCounters, LinkStatus};
@@ -21,11 +21,11 @@ use crate::protocol::link::{CloseCode, Hello, LinkFrame};
 use crate::protocol::peer::Lane;
 
 /// A node that doesn't answer a ping for this long makes room for a newcomer of its name.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a link ended.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum LinkEnd {
+pub enum LinkCloseReason {
     /// The other node said that it leaves.
     #[error("it is leaving")]
     Left,
@@ -43,46 +43,46 @@ pub enum LinkEnd {
     Reset,
     /// Nothing came within the idle timeout.
     #[error("nothing came from it for too long")]
-    Silent,
+    IdleTimeout,
     /// It sent something that breaks the protocol.
     #[error("{0}")]
-    Invalid(String),
+    ProtocolViolation(String),
     /// Anything else.
     #[error("{0}")]
     Lost(String),
 }
 
-impl From<ConnectionError> for LinkEnd {
+impl From<ConnectionError> for LinkCloseReason {
     fn from(error: ConnectionError) -> Self {
         match error {
             ConnectionError::ApplicationClosed(close) => {
-                let is = |code: CloseCode| close.error_code == VarInt::from_u32(code as u32);
-                if is(CloseCode::Shutdown) {
+                let has_code = |code: CloseCode| close.error_code == VarInt::from_u32(code as u32);
+                if has_code(CloseCode::Shutdown) {
                     Self::Left
-                } else if is(CloseCode::Replaced) {
+                } else if has_code(CloseCode::Replaced) {
                     Self::Replaced
                 } else {
                     Self::Lost(format!("it closed the link: {close}"))
                 }
             }
             ConnectionError::Reset => Self::Reset,
-            ConnectionError::TimedOut => Self::Silent,
+            ConnectionError::TimedOut => Self::IdleTimeout,
             ConnectionError::LocallyClosed => Self::Closed,
             other => Self::Lost(other.to_string()),
         }
     }
 }
 
-impl From<FrameError> for LinkEnd {
+impl From<FrameError> for LinkCloseReason {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::Read(ReadError::ConnectionLost(error)) => error.into(),
-            error => Self::Invalid(error.to_string()),
+            error => Self::ProtocolViolation(error.to_string()),
         }
     }
 }
 
-impl From<WriteError> for LinkEnd {
+impl From<WriteError> for LinkCloseReason {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::ConnectionLost(error) => error.into(),
@@ -103,16 +103,16 @@ pub(super) struct Link {
     pub(super) version: u16,
     pub(super) dialled: bool,
     pub(super) connection: Connection,
-    pub(super) own: LinkBacklog,
+    pub(super) link_backlog: LinkBacklog,
     pub(super) lanes: [LinkBacklog; LANES.len()],
     pings: AtomicU64,
     pub(super) pongs: watch::Sender<u64>,
     pub(super) counters: LinkCounters,
-    since: Instant,
+    established_at: Instant,
     /// Why this node ended it, if it did.
-    given_up: OnceLock<LinkEnd>,
+    local_close_reason: OnceLock<LinkCloseReason>,
     /// Set when the last event of the link is in the queue.
-    pub(super) ended: CancellationToken,
+    pub(super) finished: CancellationToken,
 }
 
 impl Link {
@@ -131,57 +131,59 @@ impl Link {
             version,
             dialled,
             connection,
-            own: LinkBacklog::new(BacklogBounds::LINK),
-            lanes: LANES.map(|(_, _, bounds)| LinkBacklog::new(bounds)),
+            link_backlog: LinkBacklog::new(BacklogLimits::LINK),
+            lanes: LANES.map(|(_, _, limits)| LinkBacklog::new(limits)),
             pings: AtomicU64::new(0),
             pongs: watch::Sender::new(0),
             counters: LinkCounters::default(),
-            since: Instant::now(),
-            given_up: OnceLock::new(),
-            ended: CancellationToken::new(),
+            established_at: Instant::now(),
+            local_close_reason: OnceLock::new(),
+            finished: CancellationToken::new(),
         })
     }
 
     /// Queues a frame on a lane.
-    pub(super) fn push(&self, lane: Lane, wire: WireFrame) -> Result<(), BacklogFull> {
+    pub(super) fn push(&self, lane: Lane, frame: WireFrame) -> Result<(), BacklogFull> {
         let backlog = match lane {
             Lane::Control => &self.lanes[0],
             Lane::Data => &self.lanes[1],
             Lane::Bulk => &self.lanes[2],
         };
-        self.counted(backlog.try_push(wire))
+        self.count_drop(backlog.try_push(frame))
     }
 
     /// The same for a frame that is passed on for another node.
-    pub(super) fn push_relay(&self, lane: Lane, wire: WireFrame) -> Result<(), BacklogFull> {
-        self.push(lane, wire).inspect(|()| self.counters.relayed.add(1))
+    pub(super) fn push_relay(&self, lane: Lane, frame: WireFrame) -> Result<(), BacklogFull> {
+        self.push(lane, frame).inspect(|()| self.counters.relayed.add(1))
     }
 
     /// Queues a frame on the link's own stream.
     pub(super) fn push_control(&self, frame: &LinkFrame) -> Result<(), BacklogFull> {
-        self.counted(
-            WireFrame::control(frame).map_err(|_| BacklogFull).and_then(|w| self.own.try_push(w)),
+        self.count_drop(
+            WireFrame::control(frame)
+                .map_err(|_| BacklogFull)
+                .and_then(|w| self.link_backlog.try_push(w)),
         )
     }
 
-    fn counted(&self, pushed: Result<(), BacklogFull>) -> Result<(), BacklogFull> {
+    fn count_drop(&self, pushed: Result<(), BacklogFull>) -> Result<(), BacklogFull> {
         pushed.inspect_err(|_| self.counters.dropped.add(1))
     }
 
     /// Whether the node at the other end answers a ping in time. False at once if the link breaks.
-    pub(super) async fn answers(&self) -> bool {
-        self.answers_within(PROBE_TIMEOUT).await
+    pub(super) async fn ping(&self) -> bool {
+        self.ping_with_timeout(PING_TIMEOUT).await
     }
 
     /// The same with another time limit.
-    pub(super) async fn answers_within(&self, patience: Duration) -> bool {
+    pub(super) async fn ping_with_timeout(&self, max_wait: Duration) -> bool {
         let number = self.pings.fetch_add(1, Ordering::Relaxed) + 1;
         let mut pongs = self.pongs.subscribe();
         if self.push_control(&LinkFrame::Ping { number }).is_err() {
             return false;
         }
         tokio::select! {
-            pong = timeout(patience, pongs.wait_for(|&pong| pong >= number)) => {
+            pong = timeout(max_wait, pongs.wait_for(|&pong| pong >= number)) => {
                 matches!(pong, Ok(Ok(_)))
             }
             _ = self.connection.closed() => false,
@@ -193,27 +195,27 @@ impl Link {
     }
 
     /// Makes room for another link to the same name.
-    pub(super) fn displace(&self) {
-        self.give_up(LinkEnd::Replaced, CloseCode::Replaced);
+    pub(super) fn close_as_replaced(&self) {
+        self.close_with_reason(LinkCloseReason::Replaced, CloseCode::Replaced);
     }
 
     /// Ends the link to a process that is gone.
-    pub(super) fn bury(&self) {
-        self.give_up(LinkEnd::Dead, CloseCode::Dead);
+    pub(super) fn close_as_dead(&self) {
+        self.close_with_reason(LinkCloseReason::Dead, CloseCode::Dead);
     }
 
     /// Why this node ended the link, if it did.
-    pub(super) fn given_up(&self) -> Option<&LinkEnd> {
-        self.given_up.get()
+    pub(super) fn local_close_reason(&self) -> Option<&LinkCloseReason> {
+        self.local_close_reason.get()
     }
 
-    fn give_up(&self, why: LinkEnd, code: CloseCode) {
-        let _first = self.given_up.set(why); // the first reason stands
+    fn close_with_reason(&self, reason: LinkCloseReason, code: CloseCode) {
+        let _first = self.local_close_reason.set(reason); // the first reason stands
         self.close(code);
     }
 
     pub(super) fn age(&self) -> Duration {
-        self.since.elapsed()
+        self.established_at.elapsed()
     }
 
     /// How long the peer's process has run until now.
@@ -230,8 +232,8 @@ impl Link {
             version: self.version,
             dialled: self.dialled,
             rtt: path.rtt,
-            packet_bytes: path.current_mtu,
-            since: self.age(),
+            mtu: path.current_mtu,
+            uptime: self.age(),
             sent_frames: counters.sent_frames.get(),
             sent_bytes: counters.sent_bytes.get(),
             received_frames: counters.received_frames.get(),
@@ -241,7 +243,7 @@ impl Link {
         }
     }
 
-    pub(super) fn received(&self, frames: &[Bytes]) {
+    pub(super) fn record_received(&self, frames: &[Bytes]) {
         self.counters.received_frames.add(frames.len() as u64);
         self.counters.received_bytes.add(frames.iter().map(|f| f.len() as u64).sum());
     }

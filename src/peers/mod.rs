@@ -3,21 +3,21 @@
 //! nothing about slots or views. The composition root drives it.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
-mod answered;
+mod address_cache;
 mod backlog;
 mod dial;
+mod dial_failure;
 mod endpoint;
+mod fragmentation;
 pub mod frames;
-mod gate;
 mod gossip;
-mod greeting;
+mod handshake;
 pub mod identity;
-mod keep;
-mod knock;
 mod lanes;
-pub mod lifeline;
+mod limiter;
 mod link;
-mod paths;
+pub mod liveness;
+mod reconnect;
 mod refusal;
 mod registry;
 mod relay;
@@ -28,7 +28,7 @@ mod stats;
 pub(crate) mod tests;
 mod tls;
 mod transport;
-mod unreached;
+mod udp_probe;
 
 #[cfg(test)]
 #[path = "../../tests/support/log_capture.rs"]
@@ -50,27 +50,27 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use dial_failure::{DialFailure, DialFailureCause};
 pub use frames::{FRAME_BYTES_MAX, FrameError};
 pub use gossip::GossipQueues;
 pub use identity::{
     NodeCredentials, OperatorPem, SECRET_BYTES, SECRET_BYTES_MIN, Secret, SecretError,
 };
-pub use lifeline::{Shortcut, ShortcutSeal, WantedShortcuts};
-pub use link::LinkEnd;
+pub use link::LinkCloseReason;
+pub use liveness::{DirectLink, DirectLinkCodec, DirectLinkConfig};
 pub use registry::Relays;
 pub use send::SendOutcome;
 pub use stats::{LinkStatus, PeersStats};
 pub use tls::{SERVER_NAME, TlsError};
 pub use transport::{SOCKET_BUFFER_BYTES, udp};
-pub use unreached::{Unreached, UnreachedCause};
 
 use orbweb_cores::protocol;
 use orbweb_tasks as tasks;
 
-use crate::protocol::contact::{Finding, Target};
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::link::{CloseCode, Hello, Refusal};
 use crate::protocol::peer::{Lane, PeerFrame};
+use crate::protocol::reachability::{DialTarget, ProbeResult};
 
 /// The part of the program that events of this file name in the log. `log.level` selects them by it.
 const LOG: &str = "orbweb::peers";
@@ -136,7 +136,7 @@ pub enum PeerEvent {
         /// The node at the other end.
         id: NodeId,
         /// Why.
-        why: LinkEnd,
+        reason: LinkCloseReason,
     },
     /// Frames, in the order in which they were sent on their lane.
     Frames {
@@ -166,29 +166,29 @@ pub struct Peers {
 /// The state that all tasks of this shell share.
 struct Mesh {
     config: PeersConfig,
-    proofs: identity::ProofKeys,
+    proof_keys: identity::ProofKeys,
     endpoint: Endpoint,
     dialler: transport::Dialler,
     tls: tls::Tls,
     registry: registry::Registry,
-    lifelines: lifeline::HeldLifelines,
+    liveness: liveness::LivenessRegistry,
     /// Each shortcut has a clone of it.
-    shortcuts: Arc<()>,
+    direct_link_refs: Arc<()>,
     dials: dial::Dials,
-    answered: answered::AnsweredNodes,
-    gate: Arc<gate::HandshakeGate>,
-    refusals: gate::RefusalLog,
+    address_cache: address_cache::AddressCache,
+    limiter: Arc<limiter::HandshakeLimiter>,
+    refusal_log: limiter::RefusalLog,
     counters: stats::Counters,
     events: mpsc::Sender<PeerEvent>,
     gossip_in: mpsc::Sender<(SocketAddr, bytes::Bytes)>,
-    started: Instant,
+    started_at: Instant,
     /// Whether this node has ever had a link.
     was_linked: AtomicBool,
     stop: CancellationToken,
     /// Dials, handshakes and other tasks that just stop.
     tasks: TaskTracker,
     /// Tasks of links, which send a last event before they stop.
-    links: TaskTracker,
+    link_tasks: TaskTracker,
 }
 
 impl Peers {
@@ -204,31 +204,38 @@ impl Peers {
             return Err(PeersError::Advertise(config.advertise));
         }
         let (endpoint, dialler, tls) = transport::endpoint(&config, socket, runtime)?;
-        let (gossip, ends) = gossip::channels();
+        let (gossip, channels) = gossip::channels();
         let mesh = Arc::new(Mesh {
-            proofs: identity::ProofKeys::new(&config.credentials, "hello proof", &config.cluster),
+            proof_keys: identity::ProofKeys::new(
+                &config.credentials,
+                "hello proof",
+                &config.cluster,
+            ),
             config,
             endpoint,
             dialler,
             tls,
             registry: registry::Registry::new(),
-            lifelines: lifeline::HeldLifelines::default(),
-            shortcuts: Arc::default(),
+            liveness: liveness::LivenessRegistry::default(),
+            direct_link_refs: Arc::default(),
             dials: dial::Dials::default(),
-            answered: answered::AnsweredNodes::default(),
-            gate: Arc::default(),
-            refusals: gate::RefusalLog::default(),
+            address_cache: address_cache::AddressCache::default(),
+            limiter: Arc::default(),
+            refusal_log: limiter::RefusalLog::default(),
             counters: stats::Counters::default(),
             events,
-            gossip_in: ends.incoming,
-            started: Instant::now(),
+            gossip_in: channels.incoming,
+            started_at: Instant::now(),
             was_linked: AtomicBool::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
-            links: TaskTracker::new(),
+            link_tasks: TaskTracker::new(),
         });
-        mesh.part("door of links", endpoint::accept(mesh.clone()));
-        mesh.part("messages of gossip", gossip::pump(mesh.clone(), ends.outgoing));
+        mesh.spawn_critical("door of links", endpoint::accept(mesh.clone()));
+        mesh.spawn_critical(
+            "messages of gossip",
+            gossip::send_loop(mesh.clone(), channels.outgoing),
+        );
         let close = Arc::new(CloseOnDrop(mesh.clone()));
         Ok((Self { mesh, _close: close }, gossip))
     }
@@ -248,25 +255,25 @@ impl Peers {
 
     /// Keeps links with these nodes: dials those that aren't linked, again and again. Other nodes aren't
     /// dialled any more, but their links stay until they break.
-    pub fn set_targets(&self, targets: Vec<Target>) {
+    pub fn set_targets(&self, targets: Vec<DialTarget>) {
         self.mesh.set_targets(targets);
     }
 
     /// Keeps a lifeline with each linked node. The caller's listener must be at the advertised address. The
     /// receiver gets a finding when a lifeline ends; if it is full, findings are dropped. Makes the shortcuts that
     /// are wanted, too. To be called once, if at all.
-    pub fn keep_lifelines(
+    pub fn start_liveness(
         &self,
         listener: TcpListener,
-        shortcuts: Option<WantedShortcuts>,
-    ) -> std::io::Result<mpsc::Receiver<Finding>> {
-        lifeline::start(&self.mesh, listener, shortcuts)
+        direct_links: Option<DirectLinkConfig>,
+    ) -> std::io::Result<mpsc::Receiver<ProbeResult>> {
+        liveness::start(&self.mesh, listener, direct_links)
     }
 
     /// Closes the link to a node whose process is gone.
-    pub fn bury(&self, node: &NodeId) {
+    pub fn close_dead_link(&self, node: &NodeId) {
         if let Some(link) = self.mesh.registry.routes().link(node.incarnation) {
-            link.bury();
+            link.close_as_dead();
         }
     }
 
@@ -286,27 +293,30 @@ impl Peers {
     }
 
     /// The targets that are dialled in vain, each with the likely cause.
-    pub fn unreached(&self) -> Vec<Unreached> {
-        self.mesh.dials.unreached()
+    pub fn dial_failures(&self) -> Vec<DialFailure> {
+        self.mesh.dials.failures()
     }
 
     /// Returns a function that says which node has answered last at an address. That may be this node itself.
-    pub fn answered_at(&self) -> impl Fn(SocketAddr) -> Option<Incarnation> + Send + Sync + use<> {
+    pub fn address_lookup(
+        &self,
+    ) -> impl Fn(SocketAddr) -> Option<Incarnation> + Send + Sync + use<> {
         let mesh = Arc::downgrade(&self.mesh);
         move |address| {
             let mesh = mesh.upgrade()?;
-            let is_own =
-                |it: &Unreached| it.address == address && it.cause == UnreachedCause::Itself;
-            let own = || mesh.dials.unreached().iter().any(is_own).then(|| mesh.me());
-            mesh.answered.at(address).or_else(own)
+            let is_self_dial =
+                |it: &DialFailure| it.address == address && it.cause == DialFailureCause::SelfDial;
+            let local_incarnation =
+                || mesh.dials.failures().iter().any(is_self_dial).then(|| mesh.incarnation());
+            mesh.address_cache.get(address).or_else(local_incarnation)
         }
     }
 
     /// Counters of all links together.
     pub fn stats(&self) -> PeersStats {
         PeersStats {
-            lifelines: self.mesh.lifelines.count(),
-            shortcuts: Arc::strong_count(&self.mesh.shortcuts) as u64 - 1,
+            liveness_connections: self.mesh.liveness.count(),
+            direct_links: Arc::strong_count(&self.mesh.direct_link_refs) as u64 - 1,
             ..self.mesh.counters.read()
         }
     }
@@ -314,15 +324,15 @@ impl Peers {
     /// Closes all links and tells the peers so. Waits a moment for them to hear it. Frames that are still in
     /// backlogs are lost.
     pub async fn close(&self) {
-        self.mesh.shut();
-        self.mesh.links.close();
+        self.mesh.shutdown();
+        self.mesh.link_tasks.close();
         self.mesh.tasks.close();
-        let ended = async {
-            self.mesh.links.wait().await;
+        let finished = async {
+            self.mesh.link_tasks.wait().await;
             self.mesh.tasks.wait().await;
             self.mesh.endpoint.wait_idle().await;
         };
-        if timeout(CLOSE_TIMEOUT, ended).await.is_err() {
+        if timeout(CLOSE_TIMEOUT, finished).await.is_err() {
             tracing::debug!(target: LOG, "links.closed_late");
         }
     }
@@ -333,29 +343,29 @@ struct CloseOnDrop(Arc<Mesh>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        self.0.shut();
+        self.0.shutdown();
     }
 }
 
 impl Mesh {
-    fn me(&self) -> Incarnation {
+    fn incarnation(&self) -> Incarnation {
         self.config.node.incarnation
     }
 
     fn age_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        self.started_at.elapsed().as_millis() as u64
     }
 
     fn was_linked(&self) -> bool {
         self.was_linked.load(Ordering::Relaxed)
     }
 
-    fn linked_once(&self) {
+    fn mark_linked(&self) {
         self.was_linked.store(true, Ordering::Relaxed);
     }
 
     /// This node's hello, with proofs for the keys that this end exported from the session.
-    fn hello(&self, exported: [u8; 32]) -> Hello {
+    fn hello(&self, keying_material: [u8; 32]) -> Hello {
         let config = &self.config;
         Hello {
             version_min: *config.versions.start(),
@@ -368,12 +378,12 @@ impl Mesh {
             url: config.url.clone(),
             age_ms: self.age_ms(),
             links: self.registry.count() as u32,
-            proofs: self.proofs.prove(&exported, &config.node),
+            proofs: self.proof_keys.prove(&keying_material, &config.node),
         }
     }
 
     /// Waits for room in the queue of events. False if nobody will read it.
-    async fn event(&self, event: PeerEvent) -> bool {
+    async fn emit(&self, event: PeerEvent) -> bool {
         tokio::select! {
             biased;
             sent = self.events.send(event) => sent.is_ok(),
@@ -382,27 +392,27 @@ impl Mesh {
     }
 
     /// Starts what this node can't do without, until it closes.
-    fn part(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        tasks::part(name, self.until(self.stop.clone(), task));
+    fn spawn_critical(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        tasks::spawn_critical(name, self.cancellable(self.stop.clone(), task));
     }
 
     /// Starts a task that goes on until it is done or told to `stop`, and without which a peer isn't reached.
-    fn errand(
+    fn spawn_background(
         &self,
         name: &'static str,
         stop: CancellationToken,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        tasks::errand(name, self.until(stop, task));
+        tasks::spawn_background(name, self.cancellable(stop, task));
     }
 
     /// Starts what serves one connection, which may fail alone.
-    fn single(&self, task: impl Future<Output = ()> + Send + 'static) {
-        tasks::single(self.until(self.stop.clone(), task));
+    fn spawn_connection_task(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tasks::spawn_isolated(self.cancellable(self.stop.clone(), task));
     }
 
     /// A task that ends at `stop`, and that closing waits for.
-    fn until<T: Future<Output = ()>>(
+    fn cancellable<T: Future<Output = ()>>(
         &self,
         stop: CancellationToken,
         task: T,
@@ -414,7 +424,7 @@ impl Mesh {
         })
     }
 
-    fn shut(&self) {
+    fn shutdown(&self) {
         self.registry.close();
         self.stop.cancel();
         let code = CloseCode::Shutdown;

@@ -45,7 +45,7 @@ pub(super) struct Registry {
 struct RegistryState {
     links: BTreeMap<NodeName, Arc<Link>>,
     /// Links that are gone and whose `Down` isn't in the queue of events yet.
-    leaving: BTreeMap<NodeName, Arc<Link>>,
+    closing: BTreeMap<NodeName, Arc<Link>>,
     relays: Relays,
     closed: bool,
 }
@@ -80,7 +80,7 @@ impl Registry {
     }
 
     /// Enters a link in the place of `old`, if that place hasn't changed meanwhile.
-    pub(super) fn install(&self, link: &Arc<Link>, old: Option<&Arc<Link>>) -> Installed {
+    pub(super) fn install(&self, link: &Arc<Link>, old: Option<&Arc<Link>>) -> InstallOutcome {
         let mut state = lock(&self.state);
         let current = state.links.get(&link.id.name);
         let unchanged = match (current, old) {
@@ -88,15 +88,15 @@ impl Registry {
             (current, _) => current.is_none(),
         };
         if state.closed {
-            return Installed::Closing;
+            return InstallOutcome::Closing;
         }
         if !unchanged {
-            return Installed::Changed;
+            return InstallOutcome::Conflict;
         }
         let replaced = state.links.insert(link.id.name.clone(), link.clone());
-        let before = replaced.or_else(|| state.leaving.remove(&link.id.name));
+        let previous = replaced.or_else(|| state.closing.remove(&link.id.name));
         self.publish(&state);
-        Installed::After(before)
+        InstallOutcome::Installed(previous)
     }
 
     /// Removes a link, unless another has taken its place. The next link to its name waits for its end.
@@ -104,7 +104,7 @@ impl Registry {
         let mut state = lock(&self.state);
         if state.links.get(&link.id.name).is_some_and(|current| Arc::ptr_eq(current, link)) {
             state.links.remove(&link.id.name);
-            state.leaving.insert(link.id.name.clone(), link.clone());
+            state.closing.insert(link.id.name.clone(), link.clone());
             self.publish(&state);
         }
     }
@@ -112,8 +112,8 @@ impl Registry {
     /// Forgets a link whose last event is in the queue.
     pub(super) fn forget(&self, link: &Arc<Link>) {
         let mut state = lock(&self.state);
-        if state.leaving.get(&link.id.name).is_some_and(|leaving| Arc::ptr_eq(leaving, link)) {
-            state.leaving.remove(&link.id.name);
+        if state.closing.get(&link.id.name).is_some_and(|closing| Arc::ptr_eq(closing, link)) {
+            state.closing.remove(&link.id.name);
         }
     }
 
@@ -145,11 +145,11 @@ impl Registry {
 }
 
 /// The result of entering a link.
-pub(super) enum Installed {
+pub(super) enum InstallOutcome {
     /// It is entered. If there was a link before it, that link must end before this one sends an event.
-    After(Option<Arc<Link>>),
+    Installed(Option<Arc<Link>>),
     /// The place has changed meanwhile.
-    Changed,
+    Conflict,
     /// The node is closing.
     Closing,
 }

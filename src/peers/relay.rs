@@ -13,7 +13,7 @@ const LOG: &str = "orbweb::peers::relay";
 
 impl Mesh {
     /// Passes a frame on without reading it, if it comes directly from its origin.
-    pub(super) fn pass_on(
+    pub(super) fn relay(
         &self,
         from: &Link,
         lane: Lane,
@@ -23,8 +23,8 @@ impl Mesh {
     ) {
         let routes = self.registry.routes();
         let link = routes.link(to).filter(|_| origin == from.id.incarnation);
-        let passed = link.map(|link| link.push_relay(lane, WireFrame::relay(to, origin, frame)));
-        if !matches!(passed, Some(Ok(()))) {
+        let pushed = link.map(|link| link.push_relay(lane, WireFrame::relay(to, origin, frame)));
+        if !matches!(pushed, Some(Ok(()))) {
             self.counters.relay_dropped.add(1);
             tracing::debug!(target: LOG, from = %from.id, ?to, ?origin, "relay.dropped");
         }

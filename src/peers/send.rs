@@ -29,7 +29,7 @@ impl Mesh {
         let (pushed, outcome) = if let Some(link) = routes.link(to) {
             (link.push(lane, encoded.direct()), SendOutcome::Queued)
         } else if let Some(via) = routes.relay(to) {
-            (via.push_relay(lane, encoded.relay(to, self.me())), SendOutcome::Relayed)
+            (via.push_relay(lane, encoded.relay(to, self.incarnation())), SendOutcome::Relayed)
         } else {
             self.counters.unreachable.add(1);
             return SendOutcome::Unreachable;

@@ -14,48 +14,52 @@ use tokio::io::unix::AsyncFd;
 
 use crate::tasks::lock;
 
-use super::paths::Paths;
+use super::fragmentation::PathMtus;
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct MeshSocket {
     incoming: AsyncFd<Arc<UdpSocket>>,
     state: UdpSocketState,
-    paths: Paths,
-    outgoing: Arc<SendRoom>,
+    paths: PathMtus,
+    outgoing: Arc<WriteReadiness>,
     /// Called with the number of datagrams whenever some have come.
-    arrived: fn(u32),
+    on_receive: fn(u32),
 }
 
 /// All that is needed to wait for room.
 #[derive(Debug)]
-struct SendRoom {
+struct WriteReadiness {
     /// The same socket by another descriptor.
     socket: Arc<UdpSocket>,
     /// Set while there is no room.
-    full: Mutex<Option<AsyncFd<Arc<UdpSocket>>>>,
-    waiting: Arc<RoomWaiters>,
+    registration: Mutex<Option<AsyncFd<Arc<UdpSocket>>>>,
+    waiters: Arc<WriteWaiters>,
 }
 
 /// All tasks that wait for room: a descriptor alone would wake only one of them.
 #[derive(Default)]
-struct RoomWaiters(Mutex<Vec<Waker>>);
+struct WriteWaiters(Mutex<Vec<Waker>>);
 
 impl MeshSocket {
     /// Takes a socket over. Needs a tokio runtime.
-    pub(super) fn new(socket: UdpSocket, arrived: fn(u32)) -> io::Result<Self> {
+    pub(super) fn new(socket: UdpSocket, on_receive: fn(u32)) -> io::Result<Self> {
         let state = UdpSocketState::new((&socket).into())?;
-        let other = Arc::new(socket.try_clone()?);
-        let outgoing = SendRoom { socket: other, full: Mutex::default(), waiting: Arc::default() };
-        let incoming = watched(Arc::new(socket), Interest::READABLE)?;
-        let (paths, outgoing) = (Paths::default(), Arc::new(outgoing));
-        Ok(Self { incoming, state, paths, outgoing, arrived })
+        let duplicate = Arc::new(socket.try_clone()?);
+        let outgoing = WriteReadiness {
+            socket: duplicate,
+            registration: Mutex::default(),
+            waiters: Arc::default(),
+        };
+        let incoming = register_with_reactor(Arc::new(socket), Interest::READABLE)?;
+        let (paths, outgoing) = (PathMtus::default(), Arc::new(outgoing));
+        Ok(Self { incoming, state, paths, outgoing, on_receive })
     }
 }
 
 impl AsyncUdpSocket for MeshSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(RoomWaker(self.outgoing.clone()))
+        Box::pin(WritePoller(self.outgoing.clone()))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -63,7 +67,7 @@ impl AsyncUdpSocket for MeshSocket {
         if let Err(error) = &sent
             && error.kind() == io::ErrorKind::WouldBlock
         {
-            self.outgoing.watch()?;
+            self.outgoing.register()?;
         }
         sent
     }
@@ -77,7 +81,7 @@ impl AsyncUdpSocket for MeshSocket {
         loop {
             let mut ready = ready!(self.incoming.poll_read_ready(cx))?;
             let received = self.state.recv((&**self.incoming.get_ref()).into(), bufs, meta);
-            (self.arrived)(received.as_ref().map_or(0, |&count| count as u32));
+            (self.on_receive)(received.as_ref().map_or(0, |&count| count as u32));
             match received {
                 // Fewer datagrams than buffers: nothing more waits. The next try learns that without a system
                 // call.
@@ -109,40 +113,40 @@ impl AsyncUdpSocket for MeshSocket {
     }
 }
 
-impl SendRoom {
+impl WriteReadiness {
     /// Begins to watch for room, because there was none.
-    fn watch(&self) -> io::Result<()> {
-        let mut full = lock(&self.full);
-        if full.is_none() {
-            *full = Some(watched(self.socket.clone(), Interest::WRITABLE)?);
+    fn register(&self) -> io::Result<()> {
+        let mut registration = lock(&self.registration);
+        if registration.is_none() {
+            *registration = Some(register_with_reactor(self.socket.clone(), Interest::WRITABLE)?);
         }
         Ok(())
     }
 
-    fn poll_room(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
-        let mut full = lock(&self.full);
-        let Some(descriptor) = full.as_ref() else { return Poll::Ready(Ok(())) };
-        self.waiting.add(cx.waker());
-        let all = Waker::from(self.waiting.clone());
-        let _room = ready!(descriptor.poll_write_ready(&mut Context::from_waker(&all)))?;
-        *full = None;
-        drop(full);
-        all.wake();
+    fn poll_writable(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
+        let mut registration = lock(&self.registration);
+        let Some(descriptor) = registration.as_ref() else { return Poll::Ready(Ok(())) };
+        self.waiters.add(cx.waker());
+        let wake_all = Waker::from(self.waiters.clone());
+        let _ready = ready!(descriptor.poll_write_ready(&mut Context::from_waker(&wake_all)))?;
+        *registration = None;
+        drop(registration);
+        wake_all.wake();
         Poll::Ready(Ok(()))
     }
 }
 
 /// Tells one task of room.
 #[derive(Debug)]
-struct RoomWaker(Arc<SendRoom>);
+struct WritePoller(Arc<WriteReadiness>);
 
-impl UdpPoller for RoomWaker {
+impl UdpPoller for WritePoller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.poll_room(cx)
+        self.0.poll_writable(cx)
     }
 }
 
-impl RoomWaiters {
+impl WriteWaiters {
     fn add(&self, waker: &Waker) {
         let mut wakers = lock(&self.0);
         if !wakers.iter().any(|other| other.will_wake(waker)) {
@@ -151,14 +155,14 @@ impl RoomWaiters {
     }
 }
 
-impl Wake for RoomWaiters {
+impl Wake for WriteWaiters {
     fn wake(self: Arc<Self>) {
         let wakers = std::mem::take(&mut *lock(&self.0));
         wakers.into_iter().for_each(Waker::wake);
     }
 }
 
-impl fmt::Debug for RoomWaiters {
+impl fmt::Debug for WriteWaiters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("RoomWaiters").field(&lock(&self.0).len()).finish()
     }
@@ -169,7 +173,10 @@ impl fmt::Debug for RoomWaiters {
     deprecated,
     reason = "unsound for what closes its descriptor early, which no socket of std's does"
 )]
-fn watched(socket: Arc<UdpSocket>, interest: Interest) -> io::Result<AsyncFd<Arc<UdpSocket>>> {
+fn register_with_reactor(
+    socket: Arc<UdpSocket>,
+    interest: Interest,
+) -> io::Result<AsyncFd<Arc<UdpSocket>>> {
     AsyncFd::with_interest(socket, interest)
 }
 

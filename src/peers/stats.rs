@@ -44,9 +44,9 @@ pub struct LinkStatus {
     /// Round-trip time as QUIC sees it.
     pub rtt: Duration,
     /// Bytes of the longest UDP packets that the path has carried so far.
-    pub packet_bytes: u16,
+    pub mtu: u16,
     /// How long the link has been up.
-    pub since: Duration,
+    pub uptime: Duration,
     /// Frames written, gossip included.
     pub sent_frames: u64,
     /// Bytes of them.
@@ -75,9 +75,9 @@ macro_rules! totals {
         pub struct PeersStats {
             $($(#[$about])* pub $name: u64,)+
             /// Lifelines now.
-            pub lifelines: u64,
+            pub liveness_connections: u64,
             /// Shortcuts now.
-            pub shortcuts: u64,
+            pub direct_links: u64,
         }
 
         impl Counters {
@@ -96,7 +96,7 @@ totals! {
     /// Connections that this node dialled and that peers refused.
     refused_by_peers,
     /// Connections turned away because too many were being made.
-    turned_away,
+    throttled,
     /// First packets answered with a Retry.
     retries,
     /// Connections begun.
@@ -110,9 +110,9 @@ totals! {
     /// Frames to be passed on that weren't: no link, backlog full, or relayed before.
     relay_dropped,
     /// Lifelines that ended, each a hint that its node may be dead.
-    lifelines_cut,
+    liveness_closed,
     /// TCP connections whose other end didn't prove that it is a node of this cluster.
-    lifelines_refused,
+    liveness_refused,
     /// TCP connections turned away because too many were being made.
-    lifelines_turned_away,
+    liveness_throttled,
 }

@@ -1,16 +1,16 @@
 //! Nodes on loopback in one process, linked by the shipped code. The harness: a node with its events, and a
 //! socket that can be pulled out without notice, as in a crash. All times are those of [`crate::stepped_clock`].
 mod addresses;
-mod authority;
+mod authentication;
+mod ca;
 mod configuration;
-mod flow;
-mod forward;
-mod knock;
-mod lifelines;
-mod names;
-mod plug;
-mod shortcuts;
-mod trust;
+mod direct_links;
+mod duplicate_names;
+mod faulty_socket;
+mod liveness;
+mod traffic;
+mod udp_probe;
+mod udp_proxy;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,12 +27,12 @@ use super::*;
 use crate::protocol::ids::Slot;
 use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use crate::protocol::peer::SlotDigest;
-use plug::Plug;
+use faulty_socket::FaultySocket;
 
 /// Longer than anything here takes.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long tests watch for things that must not happen.
-const WHILE: Duration = Duration::from_millis(600);
+const OBSERVATION_PERIOD: Duration = Duration::from_millis(600);
 
 /// A new incarnation. Each run draws the same ones, because their order decides which node dials.
 pub(crate) fn incarnation() -> Incarnation {
@@ -41,13 +41,13 @@ pub(crate) fn incarnation() -> Incarnation {
 }
 
 /// A node to be started.
-struct Setup {
+struct NodeBuilder {
     config: PeersConfig,
     socket: UdpSocket,
-    event_queue: usize,
+    event_capacity: usize,
 }
 
-impl Setup {
+impl NodeBuilder {
     fn new(name: &str, secret: &Secret) -> Self {
         Self::at(name, secret, "127.0.0.1:0".parse().unwrap())
     }
@@ -65,7 +65,7 @@ impl Setup {
             credentials: NodeCredentials::new(secret.clone()),
             idle_timeout: Duration::from_secs(1),
         };
-        Self { config, socket, event_queue: 1024 }
+        Self { config, socket, event_capacity: 1024 }
     }
 
     fn with(mut self, change: impl FnOnce(&mut PeersConfig)) -> Self {
@@ -76,12 +76,12 @@ impl Setup {
     fn start(self) -> Node {
         crate::stepped_clock::start();
         let (id, address) = (self.config.node.clone(), self.config.advertise);
-        let (queue, events) = mpsc::channel(self.event_queue);
+        let (queue, events) = mpsc::channel(self.event_capacity);
         let (socket, runtime) = udp(self.socket, |_| ()).expect("a socket");
-        let plug = Arc::new(Plug::new(socket));
+        let faulty_socket = Arc::new(FaultySocket::new(socket));
         let (peers, gossip) =
-            Peers::start(self.config, plug.clone(), runtime, queue).expect("a node");
-        Node { id, address, peers, gossip, events, plug }
+            Peers::start(self.config, faulty_socket.clone(), runtime, queue).expect("a node");
+        Node { id, address, peers, gossip, events, socket: faulty_socket }
     }
 }
 
@@ -92,18 +92,18 @@ struct Node {
     peers: Peers,
     gossip: GossipQueues,
     events: mpsc::Receiver<PeerEvent>,
-    plug: Arc<Plug>,
+    socket: Arc<FaultySocket>,
 }
 
 fn node(name: &str, secret: &Secret) -> Node {
-    Setup::new(name, secret).start()
+    NodeBuilder::new(name, secret).start()
 }
 
 /// Nodes that are all linked with each other.
 async fn mesh<const N: usize>(names: [&str; N], secret: &Secret) -> [Node; N] {
     let mut nodes = names.map(|name| node(name, secret));
-    for at in 1..N {
-        let (before, rest) = nodes.split_at_mut(at);
+    for index in 1..N {
+        let (before, rest) = nodes.split_at_mut(index);
         for other in before {
             link(&mut rest[0], other).await;
         }
@@ -114,19 +114,19 @@ async fn mesh<const N: usize>(names: [&str; N], secret: &Secret) -> [Node; N] {
 /// The first dials the second; both see the link.
 async fn link(dialler: &mut Node, other: &mut Node) {
     dialler.dial(other);
-    dialler.up(&other.id).await;
-    other.up(&dialler.id).await;
+    dialler.wait_for_up(&other.id).await;
+    other.wait_for_up(&dialler.id).await;
 }
 
 impl Node {
     fn dial(&self, other: &Node) {
-        let mut targets: Vec<Target> = self.peers.mesh.dials.targets();
-        targets.push(Target { id: None, address: other.address });
+        let mut targets: Vec<DialTarget> = self.peers.mesh.dials.targets();
+        targets.push(DialTarget { id: None, address: other.address });
         self.peers.set_targets(targets);
     }
 
     /// The next event for which `wanted` returns something; others are skipped.
-    async fn event<T>(&mut self, mut wanted: impl FnMut(PeerEvent) -> Option<T>) -> T {
+    async fn wait_for_event<T>(&mut self, mut wanted: impl FnMut(PeerEvent) -> Option<T>) -> T {
         let found = async {
             loop {
                 let event = self.events.recv().await.expect("events as long as the node lives");
@@ -135,27 +135,27 @@ impl Node {
                 }
             }
         };
-        timeout(PATIENCE, found).await.expect("the event in time")
+        timeout(TEST_TIMEOUT, found).await.expect("the event in time")
     }
 
-    async fn up(&mut self, other: &NodeId) -> SocketAddr {
-        self.event(|event| match event {
+    async fn wait_for_up(&mut self, other: &NodeId) -> SocketAddr {
+        self.wait_for_event(|event| match event {
             PeerEvent::Up { id, address, .. } if id == *other => Some(address),
             _ => None,
         })
         .await
     }
 
-    async fn down(&mut self, other: &NodeId) -> LinkEnd {
-        self.event(|event| match event {
-            PeerEvent::Down { id, why } if id == *other => Some(why),
+    async fn wait_for_down(&mut self, other: &NodeId) -> LinkCloseReason {
+        self.wait_for_event(|event| match event {
+            PeerEvent::Down { id, reason } if id == *other => Some(reason),
             _ => None,
         })
         .await
     }
 
-    async fn refused(&mut self) -> (Refusal, bool) {
-        self.event(|event| match event {
+    async fn wait_for_refusal(&mut self) -> (Refusal, bool) {
+        self.wait_for_event(|event| match event {
             PeerEvent::Refused { reason, fatal, .. } => Some((reason, fatal)),
             _ => None,
         })
@@ -163,32 +163,32 @@ impl Node {
     }
 
     /// Checks that nothing happens to links for a while.
-    async fn quiet(&mut self) {
-        match timeout(WHILE, self.events.recv()).await {
+    async fn assert_no_events(&mut self) {
+        match timeout(OBSERVATION_PERIOD, self.events.recv()).await {
             Err(_) => {}
             Ok(event) => panic!("{}: {event:?}", self.id),
         }
     }
 
     /// The numbers of the next frames, by sender, until `count` came.
-    async fn numbers(&mut self, count: usize) -> BTreeMap<Incarnation, Vec<u64>> {
+    async fn receive_numbers(&mut self, count: usize) -> BTreeMap<Incarnation, Vec<u64>> {
         let mut numbers: BTreeMap<Incarnation, Vec<u64>> = BTreeMap::new();
-        let mut came = 0;
-        self.event(|event| {
+        let mut received = 0;
+        self.wait_for_event(|event| {
             if let PeerEvent::Frames { from, frames } = event {
-                came += frames.len();
+                received += frames.len();
                 numbers.entry(from).or_default().extend(frames.iter().filter_map(number));
             }
-            (came >= count).then_some(())
+            (received >= count).then_some(())
         })
         .await;
         numbers
     }
 
     /// The next frames, at least `count`.
-    async fn frames(&mut self, count: usize) -> Vec<PeerFrame> {
+    async fn receive_frames(&mut self, count: usize) -> Vec<PeerFrame> {
         let mut all = Vec::new();
-        self.event(|event| {
+        self.wait_for_event(|event| {
             if let PeerEvent::Frames { frames, .. } = event {
                 all.extend(frames);
             }
@@ -220,7 +220,7 @@ fn number(frame: &PeerFrame) -> Option<u64> {
 }
 
 /// A frame of about this length.
-fn heavy(bytes: usize) -> PeerFrame {
+fn large_frame(bytes: usize) -> PeerFrame {
     let digest = SlotDigest { slot: Slot(9999), digest: u64::MAX };
     PeerFrame::Digest { slots: vec![digest; bytes / 13] }
 }

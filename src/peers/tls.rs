@@ -1,8 +1,8 @@
 //! TLS of the links. The certificates are derived from the secret, or the operator brings them. Rustls does all
 //! cryptography; the files below this one say what it shows and whom it trusts.
-mod certified;
+mod cert_error;
+mod cert_identity;
 mod derived;
-mod fault;
 mod files;
 mod keyring;
 mod renewal;
@@ -22,11 +22,11 @@ use thiserror::Error;
 use super::identity::NodeCredentials;
 use crate::protocol::ids::NodeId;
 use crate::protocol::link::ALPN;
-pub(super) use certified::CertifiedNode;
-pub use fault::{CertFault, Date};
+pub use cert_error::{CertError, Date};
+pub(super) use cert_identity::CertIdentity;
 pub use keyring::Keyring;
 pub use renewal::Renewal;
-pub use validity::{Reminder, Trouble, Validity, ending};
+pub use validity::{CertWarning, Validity, WarningThrottle, expiring_soon};
 use verifier::PeerVerifier;
 
 /// Diallers ask for this name, or for one below it that says from which secret the certificate should come.
@@ -46,7 +46,7 @@ pub enum TlsError {
     },
     /// The operator's certificate is for another node.
     #[error("`tls.cert` is for node {certificate:?}, this node is named {node:?}")]
-    Name {
+    NameMismatch {
         /// The name in the certificate.
         certificate: String,
         /// The node's.
@@ -54,16 +54,16 @@ pub enum TlsError {
     },
     /// A certificate with a URI of ours that can't be understood.
     #[error("the URI of a certificate is orbweb:{0}, expected orbweb:NAME with the name of a node")]
-    Nameless(String),
+    InvalidUri(String),
     /// The operator's certificate is well formed, and peers would refuse it.
     #[error("`tls.cert`: the certificate {0}")]
-    Unfit(CertFault),
+    InvalidCertificate(CertError),
     /// Not a certificate.
     #[error("a certificate can't be read: {0}")]
-    Unreadable(String),
+    Parse(String),
     /// Making a certificate failed.
     #[error("a certificate can't be made: {0}")]
-    Make(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
     /// TLS doesn't take what was made.
     #[error("tls: {0}")]
     Rustls(#[from] rustls::Error),
@@ -81,9 +81,9 @@ impl Tls {
     /// Certificates and verification for one node.
     pub(super) fn new(credentials: &NodeCredentials, node: &NodeId) -> Result<Self, TlsError> {
         let (keys, hints) = match &credentials.operator {
-            Some(pem) => (files::read(pem, node)?, Vec::new()),
+            Some(pem) => (files::load(pem, node)?, Vec::new()),
             None => {
-                let keys = derived::make(credentials.secrets(), node)?;
+                let keys = derived::generate(credentials.secrets(), node)?;
                 let hints = keys.roots.subjects();
                 (keys, hints)
             }
@@ -114,13 +114,13 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn certified(
+fn certified_key(
     chain: Vec<CertificateDer<'static>>,
-    private: PrivateKeyDer<'static>,
+    private_key: PrivateKeyDer<'static>,
 ) -> Result<Arc<CertifiedKey>, rustls::Error> {
-    Ok(Arc::new(CertifiedKey::from_der(chain, private, &provider())?))
+    Ok(Arc::new(CertifiedKey::from_der(chain, private_key, &provider())?))
 }
 
-pub(super) fn first_eight(key: &[u8; 32]) -> [u8; 8] {
+pub(super) fn first_eight_bytes(key: &[u8; 32]) -> [u8; 8] {
     std::array::from_fn(|i| key[i])
 }

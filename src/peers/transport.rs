@@ -17,11 +17,11 @@ use ring::hmac;
 
 use super::identity::Secret;
 use super::socket::MeshSocket;
-use super::tls::{Tls, first_eight};
+use super::tls::{Tls, first_eight_bytes};
 use super::{PeersConfig, PeersError};
 
 /// How many signs of life fit into the idle timeout, when there is nothing else to send.
-const SIGNS_OF_LIFE: u32 = 4;
+const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 /// Longest delay of an acknowledgement. A lost packet with nothing behind it is sent again this much later.
 /// With the default of 25 ms, this delay is the whole tail at 1 % loss. A shorter delay than this one costs
 /// packets and wake-ups on a link that carries a few hundred messages a second.
@@ -39,36 +39,36 @@ const INCOMING_MAX: usize = 1024;
 /// Bytes of early packets that are kept for one connection.
 const INCOMING_BYTES: u64 = 64 << 10;
 /// The same for all connections together.
-const INCOMING_BYTES_ALL: u64 = 4 << 20;
+const INCOMING_BYTES_TOTAL: u64 = 4 << 20;
 
 /// Makes a socket for QUIC of the caller's UDP socket, and the runtime that drives it. Asks for large kernel
-/// buffers, and logs if they aren't granted. Calls `arrived` with the number of datagrams whenever some have
+/// buffers, and logs if they aren't granted. Calls `on_receive` with the number of datagrams whenever some have
 /// come.
 pub fn udp(
     socket: UdpSocket,
-    arrived: fn(u32),
+    on_receive: fn(u32),
 ) -> io::Result<(Arc<dyn AsyncUdpSocket>, Arc<dyn Runtime>)> {
-    let view = socket2::SockRef::from(&socket);
-    view.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
-    view.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
-    let (receive, send) = (view.recv_buffer_size()?, view.send_buffer_size()?);
+    let socket_ref = socket2::SockRef::from(&socket);
+    socket_ref.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+    socket_ref.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
+    let (receive, send) = (socket_ref.recv_buffer_size()?, socket_ref.send_buffer_size()?);
     if receive.min(send) < SOCKET_BUFFER_BYTES {
         let wanted = SOCKET_BUFFER_BYTES;
         tracing::info!(target: LOG, receive, send, wanted, "socket.buffers_small");
     }
-    Ok((Arc::new(MeshSocket::new(socket, arrived)?), Arc::new(quinn::TokioRuntime)))
+    Ok((Arc::new(MeshSocket::new(socket, on_receive)?), Arc::new(quinn::TokioRuntime)))
 }
 
 /// The clock for the tokens of Retries: the time since the endpoint started. So nobody spoils tokens by
 /// setting the machine's clock. Only the endpoint that gave a token reads it.
-struct Age {
+struct MonotonicClock {
     runtime: Arc<dyn Runtime>,
-    started: Instant,
+    started_at: Instant,
 }
 
-impl TimeSource for Age {
+impl TimeSource for MonotonicClock {
     fn now(&self) -> SystemTime {
-        UNIX_EPOCH + self.runtime.now().duration_since(self.started)
+        UNIX_EPOCH + self.runtime.now().duration_since(self.started_at)
     }
 }
 
@@ -79,21 +79,24 @@ pub(super) fn endpoint(
     runtime: Arc<dyn Runtime>,
 ) -> Result<(Endpoint, Dialler, Tls), PeersError> {
     let tls = Tls::new(&config.credentials, &config.node)?;
-    let transport = Arc::new(transport(config.idle_timeout));
+    let transport = Arc::new(transport_config(config.idle_timeout));
     let crypto = QuicServerConfig::try_from(tls.server.clone())?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
     server
         .transport_config(transport.clone())
-        .time_source(Arc::new(Age { runtime: runtime.clone(), started: runtime.now() }))
+        .time_source(Arc::new(MonotonicClock {
+            runtime: runtime.clone(),
+            started_at: runtime.now(),
+        }))
         .migration(false)
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BYTES)
-        .incoming_buffer_size_total(INCOMING_BYTES_ALL);
+        .incoming_buffer_size_total(INCOMING_BYTES_TOTAL);
     let mut client = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls.client.clone())?));
     client.transport_config(transport);
     let names = [config.cluster.as_bytes(), config.node.name.as_str().as_bytes()];
-    let settings = endpoint_settings(&config.credentials.secret, &names);
-    let dialler = Dialler { settings: settings.clone(), client };
+    let settings = endpoint_config(&config.credentials.secret, &names);
+    let dialler = Dialler { endpoint_config: settings.clone(), client };
     let mut endpoint = Endpoint::new_with_abstract_socket(settings, Some(server), socket, runtime)
         .map_err(PeersError::Socket)?;
     endpoint.set_default_client_config(dialler.client.clone());
@@ -102,7 +105,7 @@ pub(super) fn endpoint(
 
 /// The settings to dial from another port than that of the node's endpoint.
 pub(super) struct Dialler {
-    settings: EndpointConfig,
+    endpoint_config: EndpointConfig,
     client: ClientConfig,
 }
 
@@ -110,7 +113,7 @@ impl Dialler {
     /// An endpoint at any free port of the machine. It goes on until its connections have ended.
     pub(super) fn endpoint(&self, ip: IpAddr) -> io::Result<Endpoint> {
         let socket = Arc::new(MeshSocket::new(UdpSocket::bind((ip, 0))?, |_| ())?);
-        let (settings, runtime) = (self.settings.clone(), Arc::new(quinn::TokioRuntime));
+        let (settings, runtime) = (self.endpoint_config.clone(), Arc::new(quinn::TokioRuntime));
         let mut endpoint = Endpoint::new_with_abstract_socket(settings, None, socket, runtime)?;
         endpoint.set_default_client_config(self.client.clone());
         Ok(endpoint)
@@ -120,23 +123,23 @@ impl Dialler {
 /// Derives the keys of resets and connection ids from the secret and the node's name. So a node that restarts
 /// on its old address recognises packets for its former process, and answers with resets that its peers
 /// believe. They needn't wait for their idle timeout.
-fn endpoint_settings(secret: &Secret, names: &[&[u8]]) -> EndpointConfig {
+fn endpoint_config(secret: &Secret, names: &[&[u8]]) -> EndpointConfig {
     let reset = hmac::Key::new(hmac::HMAC_SHA256, &secret.derive("stateless reset", names));
-    let ids = u64::from_le_bytes(first_eight(&secret.derive("connection ids", names)));
+    let ids = u64::from_le_bytes(first_eight_bytes(&secret.derive("connection ids", names)));
     let mut settings = EndpointConfig::new(Arc::new(reset));
     settings
         .cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(ids)));
     settings
 }
 
-fn transport(idle_timeout: Duration) -> TransportConfig {
+fn transport_config(idle_timeout: Duration) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY)).ack_eliciting_threshold(2u32.into());
     let idle = VarInt::from_u32(idle_timeout.as_millis() as u32);
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(Some(idle.into()))
-        .keep_alive_interval(Some(idle_timeout / SIGNS_OF_LIFE))
+        .keep_alive_interval(Some(idle_timeout / KEEPALIVES_PER_TIMEOUT))
         .initial_rtt(Duration::from_millis(20))
         .max_concurrent_uni_streams(STREAMS_MAX.into())
         .max_concurrent_bidi_streams(0u32.into())

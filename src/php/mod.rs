@@ -22,11 +22,11 @@ impl PhpWriter {
         self.0.extend_from_slice(b"N;");
     }
 
-    pub(crate) fn number(&mut self, number: u64) {
+    pub(crate) fn integer(&mut self, number: u64) {
         self.put(format_args!("i:{number};"));
     }
 
-    pub(crate) fn text(&mut self, text: &[u8]) {
+    pub(crate) fn string(&mut self, text: &[u8]) {
         self.put(format_args!("s:{}:\"", text.len()));
         self.0.extend_from_slice(text);
         self.0.extend_from_slice(b"\";");
@@ -35,8 +35,8 @@ impl PhpWriter {
     /// A key of an array. PHP turns texts that are whole numbers in their shortest form into numbers.
     pub(crate) fn key(&mut self, key: &[u8]) {
         match std::str::from_utf8(key) {
-            Ok(text) if is_number(text) => self.put(format_args!("i:{text};")),
-            _ => self.text(key),
+            Ok(text) if is_canonical_integer(text) => self.put(format_args!("i:{text};")),
+            _ => self.string(key),
         }
     }
 
@@ -52,9 +52,13 @@ impl PhpWriter {
     }
 
     /// An array whose entries are written already.
-    pub(crate) fn array_of<'a>(&mut self, count: u64, written: impl Iterator<Item = &'a Bytes>) {
+    pub(crate) fn raw_array<'a>(
+        &mut self,
+        count: u64,
+        serialized: impl Iterator<Item = &'a Bytes>,
+    ) {
         self.put(format_args!("a:{count}:{{"));
-        written.for_each(|entries| self.0.extend_from_slice(entries));
+        serialized.for_each(|entries| self.0.extend_from_slice(entries));
         self.0.push(b'}');
     }
 
@@ -66,13 +70,13 @@ impl PhpWriter {
     ) {
         let mut index = 0;
         self.array(entries, |writer, entry| {
-            writer.number(index);
+            writer.integer(index);
             index += 1;
             write(writer, entry);
         });
     }
 
-    pub(crate) fn done(self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         self.0
     }
 
@@ -81,7 +85,7 @@ impl PhpWriter {
     }
 }
 
-fn is_number(text: &str) -> bool {
+fn is_canonical_integer(text: &str) -> bool {
     text.parse::<i64>().is_ok_and(|number| number.to_string() == text)
 }
 
@@ -90,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_numbers_where_php_makes_them_so() {
-        for (key, written) in [
+    fn numeric_keys_become_integers_as_in_php() {
+        for (key, serialized) in [
             ("12", "i:12;"),
             ("-3", "i:-3;"),
             ("0", "i:0;"),
@@ -103,17 +107,17 @@ mod tests {
         ] {
             let mut writer = PhpWriter::default();
             writer.key(key.as_bytes());
-            assert_eq!(String::from_utf8(writer.done()).as_deref(), Ok(written));
+            assert_eq!(String::from_utf8(writer.finish()).as_deref(), Ok(serialized));
         }
     }
 
     #[test]
-    fn arrays_count_their_entries() {
+    fn arrays_start_with_their_entry_count() {
         let mut writer = PhpWriter::default();
         writer.list([None, Some("a")].into_iter(), |writer, entry| match entry {
-            Some(text) => writer.text(text.as_bytes()),
+            Some(text) => writer.string(text.as_bytes()),
             None => writer.null(),
         });
-        assert_eq!(writer.done(), b"a:2:{i:0;N;i:1;s:1:\"a\";}");
+        assert_eq!(writer.finish(), b"a:2:{i:0;N;i:1;s:1:\"a\";}");
     }
 }

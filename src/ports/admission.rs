@@ -9,34 +9,36 @@ use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use super::listener::AcceptedConnection;
-use super::{PortConnection, PortListener, PortProtocol, PortSeat, PortService, PortWire, Ports};
-use crate::tasks::{Tasks, lock};
+use super::{
+    BufferedSocket, ConnectionEntry, PortConnection, PortListener, PortProtocol, PortService, Ports,
+};
+use crate::tasks::{Spawner, lock};
 
 /// Pause after a failed accept. Trying again at once would only take processor time from the connections that could
 /// close some files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Most connections that a leaving node still takes from a listener's backlog.
-const LAST_CALLERS_MAX: usize = 4_096;
+const DRAIN_ACCEPTS_MAX: usize = 4_096;
 
 /// Why a connection isn't let in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum Unwelcome {
+pub enum RejectReason {
     /// The port has all connections that it may have.
     #[error("the port has as many connections as its `connections_max` allows")]
-    TooMany,
+    TooManyConnections,
     /// The node has no memory for one more.
     #[error("the node has no memory for another connection: raise `memory_max`")]
-    NoMemory,
+    OutOfMemory,
     /// The node hasn't been ready since its start.
     #[error("the node isn't ready yet: `/readyz` says why")]
     NotReady,
 }
 
-impl Unwelcome {
-    fn reason(self) -> &'static str {
+impl RejectReason {
+    fn label(self) -> &'static str {
         match self {
-            Self::TooMany => "too_many",
-            Self::NoMemory => "no_memory",
+            Self::TooManyConnections => "too_many",
+            Self::OutOfMemory => "no_memory",
             Self::NotReady => "not_ready",
         }
     }
@@ -44,88 +46,89 @@ impl Unwelcome {
 
 impl Ports {
     /// Serves the connections that come to a listener, until the node drains or stops.
-    pub fn serve<S: PortService>(&self, listener: PortListener, service: Arc<S>, tasks: &Tasks) {
+    pub fn serve<S: PortService>(&self, listener: PortListener, service: Arc<S>, tasks: &Spawner) {
         let protocol = listener.protocol;
-        self.counts(protocol).listens.store(true, Ordering::Relaxed);
+        self.metrics(protocol).is_listening.store(true, Ordering::Relaxed);
         tracing::info!(protocol = %protocol.name(), address = %listener.address, "port.listening");
-        let entrance =
-            PortEntrance { ports: self.clone(), protocol, service, tasks: tasks.clone() };
-        tasks.errand("port", self.0.running.track_future(entrance.accept_all(listener)));
+        let acceptor = Acceptor { ports: self.clone(), protocol, service, tasks: tasks.clone() };
+        tasks.spawn_background("port", self.0.tasks.track_future(acceptor.accept_loop(listener)));
     }
 
     /// Enters a caller in the list of connections.
-    pub(super) fn seat(
+    pub(super) fn register(
         &self,
         protocol: PortProtocol,
-        caller: AcceptedConnection,
+        accepted: AcceptedConnection,
     ) -> PortConnection {
-        let seat = PortSeat::take(self, protocol, caller.address);
-        PortConnection { wire: PortWire::new(caller.socket, &seat), seat }
+        let entry = ConnectionEntry::register(self, protocol, accepted.address);
+        PortConnection { socket: BufferedSocket::new(accepted.socket, &entry), entry }
     }
 }
 
 /// The way in at one port.
-struct PortEntrance<S> {
+struct Acceptor<S> {
     ports: Ports,
     protocol: PortProtocol,
     service: Arc<S>,
-    tasks: Tasks,
+    tasks: Spawner,
 }
 
-impl<S: PortService> PortEntrance<S> {
-    async fn accept_all(self, listener: PortListener) {
+impl<S: PortService> Acceptor<S> {
+    async fn accept_loop(self, listener: PortListener) {
         let closing = &self.ports.0.closing;
-        while let Some(caller) = closing.run_until_cancelled(listener.accept()).await {
-            match caller {
-                Ok(caller) => self.admit(caller),
+        while let Some(accepted) = closing.run_until_cancelled(listener.accept()).await {
+            match accepted {
+                Ok(accepted) => self.admit(accepted),
                 Err(error) => {
                     let protocol = self.protocol.name();
-                    if let Some(count) = lock(&self.ports.0.causes).note(protocol) {
+                    if let Some(count) = lock(&self.ports.0.log_limiter).record(protocol) {
                         tracing::warn!(%protocol, count, %error, "port.accept_failed");
                     }
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
         // A script in the backlog may have sent its message and ended, and would never learn of a reset.
-        let waiting = std::iter::from_fn(|| listener.accept().now_or_never()?.ok());
-        waiting.take(LAST_CALLERS_MAX).for_each(|caller| self.admit(caller));
+        let backlog = std::iter::from_fn(|| listener.accept().now_or_never()?.ok());
+        backlog.take(DRAIN_ACCEPTS_MAX).for_each(|accepted| self.admit(accepted));
     }
 
-    fn admit(&self, caller: AcceptedConnection) {
+    fn admit(&self, accepted: AcceptedConnection) {
         let Self { ports, protocol, service, tasks } = self;
-        let connection = ports.seat(*protocol, caller);
-        if ports.connections(*protocol) > ports.0.rules.load().of_port(*protocol).connections_max {
-            return turn_away(connection, &**service, Unwelcome::TooMany);
+        let connection = ports.register(*protocol, accepted);
+        if ports.connection_count(*protocol)
+            > ports.0.settings.load().for_protocol(*protocol).connections_max
+        {
+            return reject(connection, &**service, RejectReason::TooManyConnections);
         }
-        if !ports.0.memory.has_room_for_client(0) {
-            return turn_away(connection, &**service, Unwelcome::NoMemory);
+        if !ports.0.memory.has_client_capacity(0) {
+            return reject(connection, &**service, RejectReason::OutOfMemory);
         }
         let (stopped, service) = (ports.0.stopped.clone(), service.clone());
-        let visit = async move {
+        let task = async move {
             // Pinned here, or the future around it would have room for it twice.
-            stopped.run_until_cancelled(pin!(visit(connection, service))).await;
+            stopped.run_until_cancelled(pin!(serve_connection(connection, service))).await;
         };
-        tasks.single(ports.0.running.track_future(visit));
+        tasks.spawn_isolated(ports.0.tasks.track_future(task));
     }
 }
 
-async fn visit<S: PortService>(mut connection: PortConnection, service: Arc<S>) {
-    let (ports, occupant) = (connection.seat.ports.clone(), connection.seat.occupant.clone());
+async fn serve_connection<S: PortService>(mut connection: PortConnection, service: Arc<S>) {
+    let (ports, state) = (connection.entry.ports.clone(), connection.entry.state.clone());
     if !ports.0.opened.is_cancelled() {
         let opened = ports.0.closing.run_until_cancelled(ports.0.opened.cancelled());
-        if !matches!(timeout(S::PATIENCE, opened).await, Ok(Some(()))) {
-            return turn_away(connection, &*service, Unwelcome::NotReady);
+        if !matches!(timeout(S::READY_TIMEOUT, opened).await, Ok(Some(()))) {
+            return reject(connection, &*service, RejectReason::NotReady);
         }
-        connection.seat.waited = occupant.since.elapsed();
+        connection.entry.ready_wait = state.connected_at.elapsed();
     }
     if let Err(error) = service.serve(connection).await {
-        ports.refuse(&occupant, error.reason(), &error);
+        ports.record_refusal(&state, error.reason(), &error);
     }
 }
 
-fn turn_away(connection: PortConnection, service: &impl PortService, why: Unwelcome) {
-    let PortConnection { wire, seat } = connection;
-    seat.ports.refuse(&seat.occupant, why.reason(), &why);
-    wire.close_with(service.farewell(why));
+fn reject(connection: PortConnection, service: &impl PortService, reason: RejectReason) {
+    let PortConnection { socket, entry } = connection;
+    entry.ports.record_refusal(&entry.state, reason.label(), &reason);
+    socket.close_with(service.rejection_reply(reason));
 }

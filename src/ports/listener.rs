@@ -19,9 +19,9 @@ const BACKLOG: i32 = 4_096;
 /// The node's user and group may use a Unix socket.
 const SOCKET_MODE: u32 = 0o660;
 /// Silence after which the system asks whether a process's machine is still there. Idle connections are usual.
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// Pause between such questions.
-const KEEPALIVE_PAUSE: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A connected socket of either kind.
 pub(super) trait PortSocket:
@@ -62,16 +62,16 @@ impl PortListener {
                 let socket = Socket::new(Domain::for_address(*address), Type::STREAM, None)?;
                 socket.set_reuse_address(true)?;
                 socket.bind(&(*address).into())?;
-                let socket = TcpListener::from_std(listening(socket)?.into())?;
+                let socket = TcpListener::from_std(start_listening(socket)?.into())?;
                 let address = PortAddress::Tcp(socket.local_addr()?);
                 Ok(Self { protocol, address, socket: ListeningSocket::Tcp(socket) })
             }
             PortAddress::Unix(path) => {
-                remove_if_abandoned(path)?;
+                remove_stale_socket(path)?;
                 let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
                 socket.bind(&SockAddr::unix(path)?)?;
                 fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
-                let socket = UnixListener::from_std(listening(socket)?.into())?;
+                let socket = UnixListener::from_std(start_listening(socket)?.into())?;
                 Ok(Self {
                     protocol,
                     address: address.clone(),
@@ -86,7 +86,7 @@ impl PortListener {
     pub fn check_path(path: &Path) -> io::Result<()> {
         SockAddr::unix(path)?;
         match fs::symlink_metadata(path) {
-            Ok(file) if file.file_type().is_socket() => Ok(()),
+            Ok(metadata) if metadata.file_type().is_socket() => Ok(()),
             Ok(_) => Err(io::Error::other("a file that isn't a socket has this path")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Ok(access(path.parent().unwrap_or(path), Access::WRITE_OK | Access::EXEC_OK)?)
@@ -99,13 +99,16 @@ impl PortListener {
     pub(super) async fn accept(&self) -> io::Result<AcceptedConnection> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
-                let (socket, from) = listener.accept().await?;
-                let times =
-                    TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_PAUSE);
+                let (socket, peer_address) = listener.accept().await?;
+                let keepalive =
+                    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
                 // These fail if the process has gone already. What it sent is still worth reading.
-                let _gone = socket.set_nodelay(true);
-                let _gone = SockRef::from(&socket).set_tcp_keepalive(&times);
-                Ok(AcceptedConnection { socket: Box::new(socket), address: from.to_string() })
+                let _ignored = socket.set_nodelay(true);
+                let _ignored = SockRef::from(&socket).set_tcp_keepalive(&keepalive);
+                Ok(AcceptedConnection {
+                    socket: Box::new(socket),
+                    address: peer_address.to_string(),
+                })
             }
             ListeningSocket::Unix(listener) => {
                 let (socket, _) = listener.accept().await?;
@@ -119,20 +122,20 @@ impl Drop for PortListener {
     fn drop(&mut self) {
         if let PortAddress::Unix(path) = &self.address {
             // If it stays, the next start removes it.
-            let _stays = fs::remove_file(path);
+            let _ignored = fs::remove_file(path);
         }
     }
 }
 
-fn listening(socket: Socket) -> io::Result<Socket> {
+fn start_listening(socket: Socket) -> io::Result<Socket> {
     socket.set_nonblocking(true)?;
     socket.listen(BACKLOG)?;
     Ok(socket)
 }
 
 /// Removes the socket that a killed node has left. Other files stay, and so does a socket at which somebody listens.
-fn remove_if_abandoned(path: &Path) -> io::Result<()> {
-    if !fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
+fn remove_stale_socket(path: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
         return Ok(());
     }
     let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;

@@ -7,32 +7,32 @@ use crate::config::HostPort;
 /// See the module.
 #[derive(Clone)]
 pub struct RedisAddresses {
-    own: Option<HostPort>,
-    others: Arc<dyn Fn() -> Vec<HostPort> + Send + Sync>,
+    local: Option<HostPort>,
+    peers: Arc<dyn Fn() -> Vec<HostPort> + Send + Sync>,
 }
 
 impl RedisAddresses {
-    /// `others` is called at each question, and must not wait.
+    /// `peers` is called at each question, and must not wait.
     pub fn new(
-        own: Option<HostPort>,
-        others: impl Fn() -> Vec<HostPort> + Send + Sync + 'static,
+        local: Option<HostPort>,
+        peers: impl Fn() -> Vec<HostPort> + Send + Sync + 'static,
     ) -> Self {
-        Self { own, others: Arc::new(others) }
+        Self { local, peers: Arc::new(peers) }
     }
 
     /// The address of this node; `None` if it has only a Unix socket.
-    pub fn own(&self) -> Option<HostPort> {
-        self.own.clone()
+    pub fn local(&self) -> Option<HostPort> {
+        self.local.clone()
     }
 
     /// The addresses of the other nodes that are up.
-    pub fn others(&self) -> Vec<HostPort> {
-        (self.others)()
+    pub fn peers(&self) -> Vec<HostPort> {
+        (self.peers)()
     }
 }
 
 impl fmt::Debug for RedisAddresses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedisAddresses").field("own", &self.own).finish_non_exhaustive()
+        f.debug_struct("RedisAddresses").field("own", &self.local).finish_non_exhaustive()
     }
 }

@@ -7,13 +7,13 @@ use ring::hmac;
 
 use crate::config::{Channels, PusherApp};
 use crate::gateway::Origins;
-use crate::hooks::news::{NodeReport, Reports};
+use crate::hooks::webhooks::{LocalEvent, LocalEvents};
 use crate::protocol::channel::Channel;
 
 /// Longest name of a channel, as in soketi. Pusher has 164.
 pub(super) const NAME_BYTES_MAX: usize = 200;
 /// The channel by which an application reaches the clients of a user, before the user's id.
-pub(super) const TO_USER: &str = "#server-to-user-";
+pub(super) const USER_CHANNEL_PREFIX: &str = "#server-to-user-";
 
 /// See the module.
 #[derive(Debug)]
@@ -27,37 +27,37 @@ pub struct App {
     user_prefix: String,
     pub(super) client_events: bool,
     /// Whether its namespace lets subscribers know who is there.
-    pub(super) has_members: bool,
+    pub(super) has_presence: bool,
     /// Whether its namespace keeps publications.
     pub(super) has_history: bool,
     pub(super) origins: Origins,
     /// Its connections at this node; 0 = no limit.
     pub(super) connections_max: u32,
     /// Takes events for its webhooks, if it has any.
-    reports: Option<Reports>,
+    local_events: Option<LocalEvents>,
 }
 
 /// The rules that the beginning of a channel's name sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct NameRules {
+pub(super) struct ChannelKind {
     /// Clients need a signature.
-    pub(super) is_signed: bool,
+    pub(super) needs_auth: bool,
     /// Subscribers know who is there.
-    pub(super) has_members: bool,
+    pub(super) is_presence: bool,
     /// A new subscriber gets the last event.
-    pub(super) keeps_last: bool,
+    pub(super) is_cache: bool,
 }
 
-impl NameRules {
-    pub(super) fn of(name: &str) -> Self {
-        let behind = |prefix| name.strip_prefix(prefix);
-        let (signed, presence) = (behind("private-"), behind("presence-"));
-        let rest = signed.map(|rest| rest.strip_prefix("encrypted-").unwrap_or(rest));
+impl ChannelKind {
+    pub(super) fn from_name(name: &str) -> Self {
+        let strip = |prefix| name.strip_prefix(prefix);
+        let (private, presence) = (strip("private-"), strip("presence-"));
+        let rest = private.map(|rest| rest.strip_prefix("encrypted-").unwrap_or(rest));
         let rest = rest.or(presence).unwrap_or(name);
         Self {
-            is_signed: signed.is_some() || presence.is_some(),
-            has_members: presence.is_some(),
-            keeps_last: rest.starts_with("cache-"),
+            needs_auth: private.is_some() || presence.is_some(),
+            is_presence: presence.is_some(),
+            is_cache: rest.starts_with("cache-"),
         }
     }
 }
@@ -73,51 +73,51 @@ impl App {
             prefix: format!("{}:", app.namespace),
             user_prefix: app.user_prefix.clone(),
             client_events: app.client_events,
-            has_members: options.is_some_and(|it| it.presence && it.join_leave),
+            has_presence: options.is_some_and(|it| it.presence && it.join_leave),
             has_history: options.is_some_and(|it| it.options().is_stream()),
             origins,
             connections_max: app.connections_max,
-            reports: None,
+            local_events: None,
         }
     }
 
     /// The same app, whose webhooks also tell what only this node knows.
-    pub fn reporting(self, reports: &Reports) -> Self {
-        Self { reports: Some(reports.clone()), ..self }
+    pub fn with_local_events(self, local_events: &LocalEvents) -> Self {
+        Self { local_events: Some(local_events.clone()), ..self }
     }
 
     /// Tells the application something by a webhook.
-    pub(super) fn report(&self, report: impl FnOnce() -> NodeReport) {
-        if let Some(reports) = &self.reports {
-            reports.add(&self.id, report());
+    pub(super) fn emit(&self, event: impl FnOnce() -> LocalEvent) {
+        if let Some(local_events) = &self.local_events {
+            local_events.push(&self.id, event());
         }
     }
 
     /// The channel of this name.
     pub(super) fn channel(&self, name: &str) -> Result<Channel, String> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-=@,.;".contains(&byte);
-        let wrong = || {
+        let invalid = || {
             format!(
                 "the name of a channel has 1 to {NAME_BYTES_MAX} letters, digits and signs of _ - = @ , . ;"
             )
         };
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
-            return Err(wrong());
+            return Err(invalid());
         }
         Channel::parse(&format!("{}{name}", self.prefix)).map_err(|error| error.to_string())
     }
 
     /// The name that clients know; `None` if the channel isn't one of this app.
-    pub(super) fn name_of<'a>(&self, channel: &'a str) -> Option<Cow<'a, str>> {
+    pub(super) fn pusher_name<'a>(&self, channel: &'a str) -> Option<Cow<'a, str>> {
         if let Some(name) = channel.strip_prefix(&*self.prefix) {
             return Some(name.into());
         }
-        let user = Channel::parse(channel).ok()?.inbox_owner()?;
-        Some(format!("{TO_USER}{}", self.user_id(&user)?).into())
+        let user = Channel::parse(channel).ok()?.inbox_user_id()?;
+        Some(format!("{USER_CHANNEL_PREFIX}{}", self.user_id(&user)?).into())
     }
 
     /// The user with this id, as the cluster knows it.
-    pub(super) fn user(&self, id: &str) -> String {
+    pub(super) fn cluster_user(&self, id: &str) -> String {
         format!("{}{id}", self.user_prefix)
     }
 
@@ -127,8 +127,8 @@ impl App {
     }
 
     /// The pattern for the names of all channels that begin so.
-    pub(super) fn prefixed(&self, beginning: &str) -> String {
-        format!("{}{beginning}", self.prefix)
+    pub(super) fn prefixed(&self, prefix: &str) -> String {
+        format!("{}{prefix}", self.prefix)
     }
 
     /// The signature of a message to the application.
@@ -138,13 +138,13 @@ impl App {
     }
 
     /// Whether `KEY:SIGNATURE` is right for a text. The time that this takes tells nothing about the right one.
-    pub(super) fn has_signed(&self, text: &str, auth: &str) -> bool {
+    pub(super) fn verify_auth(&self, text: &str, auth: &str) -> bool {
         let signature = auth.split_once(':').filter(|(key, _)| *key == self.key);
-        signature.is_some_and(|(_, signature)| self.is_signature(text, signature))
+        signature.is_some_and(|(_, signature)| self.verify_signature(text, signature))
     }
 
     /// The same for a signature alone.
-    pub(super) fn is_signature(&self, text: &str, signature: &str) -> bool {
+    pub(super) fn verify_signature(&self, text: &str, signature: &str) -> bool {
         from_hex(signature).is_some_and(|signature| {
             hmac::verify(&self.secret, text.as_bytes(), &signature).is_ok()
         })
@@ -161,7 +161,7 @@ fn from_hex(digits: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::config::{HookName, Namespace, SecretText};
+    use crate::config::{HookName, Namespace, SecretString};
 
     /// An app with the key and the secret of the examples.
     pub(in crate::pusher) fn app() -> App {
@@ -172,7 +172,7 @@ pub(super) mod tests {
         let app = PusherApp {
             id: "1".to_owned(),
             key: "key-1".to_owned(),
-            secret: SecretText::new(secret),
+            secret: SecretString::new(secret),
             namespace: "app".to_owned(),
             client_events: true,
             allowed_origins: Vec::new(),
@@ -194,7 +194,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn signatures_are_those_of_other_servers() {
+    fn signatures_are_compatible_with_other_servers() {
         let app = app();
         for (text, signature) in [
             (
@@ -210,37 +210,37 @@ pub(super) mod tests {
                 "f3f7cb36188161510a0785bdb6c479800fe58c20e73986eced90c9246a517d9d",
             ),
         ] {
-            assert!(app.has_signed(text, &format!("key-1:{signature}")), "{text}");
-            assert!(!app.has_signed(text, &format!("key-2:{signature}")), "{text}");
-            assert!(!app.has_signed(text, &format!("key-1:{}", signature.replace('9', "8"))));
+            assert!(app.verify_auth(text, &format!("key-1:{signature}")), "{text}");
+            assert!(!app.verify_auth(text, &format!("key-2:{signature}")), "{text}");
+            assert!(!app.verify_auth(text, &format!("key-1:{}", signature.replace('9', "8"))));
         }
-        for wrong in ["", ":", "key-1", "key-1:", "key-1:9ef", "key-1:ö", "key-1:zz"] {
-            assert!(!app.has_signed("1234.5678:private-a", wrong), "{wrong}");
+        for invalid in ["", ":", "key-1", "key-1:", "key-1:9ef", "key-1:ö", "key-1:zz"] {
+            assert!(!app.verify_auth("1234.5678:private-a", invalid), "{invalid}");
         }
     }
 
     #[test]
-    fn names_are_those_of_the_app() {
+    fn channel_names_and_user_ids_are_mapped() {
         let app = app();
         let channel = app.channel("presence-a@b=c").expect("a name");
         assert_eq!(channel.as_str(), "app:presence-a@b=c");
-        assert_eq!(app.name_of(channel.as_str()).as_deref(), Some("presence-a@b=c"));
+        assert_eq!(app.pusher_name(channel.as_str()).as_deref(), Some("presence-a@b=c"));
         assert_eq!(
             [app.user_id("u-7"), app.user_id("7"), app.user_id("u-")],
             [Some("7"), None, None]
         );
         let inbox = Channel::inbox("u-a,b").expect("a user");
-        assert_eq!(app.name_of(inbox.as_str()).as_deref(), Some("#server-to-user-a,b"));
-        assert_eq!(app.name_of("chat:lobby"), None);
+        assert_eq!(app.pusher_name(inbox.as_str()).as_deref(), Some("#server-to-user-a,b"));
+        assert_eq!(app.pusher_name("chat:lobby"), None);
         let long = "a".repeat(NAME_BYTES_MAX + 1);
-        for wrong in ["", "a b", "a:b", "#a", "é", &long] {
-            assert!(app.channel(wrong).is_err(), "{wrong}");
+        for invalid in ["", "a b", "a:b", "#a", "é", &long] {
+            assert!(app.channel(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn the_beginning_of_a_name_sets_the_rules() {
-        for (name, rules) in [
+    fn the_prefix_determines_the_channel_kind() {
+        for (name, expected) in [
             ("news", [false, false, false]),
             ("cache-news", [false, false, true]),
             ("private-a", [true, false, false]),
@@ -251,8 +251,8 @@ pub(super) mod tests {
             ("presence-cache-a", [true, true, true]),
             ("privateer", [false, false, false]),
         ] {
-            let NameRules { is_signed, has_members, keeps_last } = NameRules::of(name);
-            assert_eq!([is_signed, has_members, keeps_last], rules, "{name}");
+            let ChannelKind { needs_auth, is_presence, is_cache } = ChannelKind::from_name(name);
+            assert_eq!([needs_auth, is_presence, is_cache], expected, "{name}");
         }
     }
 }

@@ -3,18 +3,18 @@
 //! API does what services want. This part translates.
 //!
 //! - [`App`]: keys, signatures, and names.
-//! - `hearing` reads what clients send, and `telling` writes what they get.
-//! - [`Webhooks`] tell an application what happens in its channels.
-//! - `service` answers the requests of services, `request` checks who has signed them, and `shapes` has
+//! - `decode` reads what clients send, and `encode` writes what they get.
+//! - [`PusherFormat`] tell an application what happens in its channels.
+//! - `service` answers the requests of services, `request` checks who has signed them, and `schema` has
 //!   their JSON.
-//! - `content`: the data of events.
+//! - `event_data`: the data of events.
 mod app;
-mod content;
-mod hearing;
-mod request;
-mod service;
-mod shapes;
-mod telling;
+mod auth;
+mod decode;
+mod encode;
+mod event_data;
+mod http_api;
+mod schema;
 mod webhooks;
 
 use std::sync::Arc;
@@ -24,7 +24,9 @@ use axum::extract::Query;
 use axum::http::Uri;
 use serde::Deserialize;
 
-use crate::gateway::dialect::{Deed, Dialect, Farewell, Introduction, Reception, Rejection};
+use crate::gateway::dialect::{
+    ClientAction, CloseReason, Dialect, DialectAcceptor, DialectHandshake, Rejection,
+};
 use crate::gateway::{Cause, Origins};
 use crate::protocol::channel::Channel;
 use crate::protocol::client::Push;
@@ -33,10 +35,10 @@ use crate::protocol::ids::ClientId;
 use crate::protocol::message::{ClientInfo, Message, Publication};
 
 pub use app::App;
-use app::NameRules;
-pub use service::routes;
-use telling::{UNKNOWN_APP, quoted};
-pub use webhooks::{WebhookKinds, Webhooks};
+use app::ChannelKind;
+use encode::{UNKNOWN_APP, truncate};
+pub use http_api::routes;
+pub use webhooks::{PusherFormat, WebhookKinds};
 
 /// All apps of this node.
 #[derive(Debug)]
@@ -57,32 +59,33 @@ impl Apps {
 /// The parameters with which libraries introduce themselves. Some send none.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Library {
+struct LibraryInfo {
     client: String,
     version: String,
 }
 
-impl Reception for Apps {
+impl DialectAcceptor for Apps {
     fn path(&self) -> &'static str {
         "/app/{key}"
     }
 
-    fn receive(&self, uri: &Uri) -> Introduction {
+    fn accept(&self, uri: &Uri) -> DialectHandshake {
         let key = uri.path().rsplit('/').next().unwrap_or_default();
         let app = self.by_key(key);
-        let library = Query::<Library>::try_from_uri(uri).map(|Query(it)| it).unwrap_or_default();
-        let refused = app.is_none().then(|| {
-            let reason = format!("App key {} does not exist", quoted(key));
-            Rejection { cause: Cause::App, end: Farewell { code: UNKNOWN_APP, reason } }
+        let library =
+            Query::<LibraryInfo>::try_from_uri(uri).map(|Query(it)| it).unwrap_or_default();
+        let rejection = app.is_none().then(|| {
+            let reason = format!("App key {} does not exist", truncate(key));
+            Rejection { cause: Cause::App, close: CloseReason { code: UNKNOWN_APP, reason } }
         });
-        Introduction {
+        DialectHandshake {
             // All write the end of a connection in the same words.
             dialect: app.unwrap_or(&self.0[0]).clone(),
             app_name: format!("pusher {}", library.client).trim_end().into(),
             app_version: library.version.into(),
             origins: app.map_or(Origins::Any, |app| app.origins.clone()),
             connections_max: app.map_or(0, |app| app.connections_max),
-            refused,
+            rejection,
         }
     }
 
@@ -100,56 +103,61 @@ impl Dialect for App {
         &self.key
     }
 
-    fn greet(&self, client: ClientId, ping_interval: Duration) -> Vec<u8> {
-        telling::connected(client, ping_interval)
+    fn encode_connected(&self, client: ClientId, ping_interval: Duration) -> Vec<u8> {
+        encode::connection_established(client, ping_interval)
     }
 
-    fn read(&self, message: &str, client: &ClientInfo) -> Deed {
-        hearing::read(self, message, client)
+    fn decode(&self, message: &str, client: &ClientInfo) -> ClientAction {
+        decode::parse(self, message, client)
     }
 
-    fn begin(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8> {
+    fn encode_subscribed(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8> {
         // The client asks for its user's channel only when it has signed in, and is answered then.
-        let name = self.name_of(channel).filter(|name| !name.starts_with('#'));
+        let name = self.pusher_name(channel).filter(|name| !name.starts_with('#'));
         let Some(name) = name else { return Vec::new() };
-        if NameRules::of(&name).keeps_last && last.is_some_and(<[_]>::is_empty) {
-            self.report(|| webhooks::cache_miss(&name));
+        if ChannelKind::from_name(&name).is_cache && last.is_some_and(<[_]>::is_empty) {
+            self.emit(|| webhooks::cache_miss(&name));
         }
-        telling::begun(&name, last)
+        encode::subscription_succeeded(&name, last)
     }
 
-    fn refuse(&self, channel: Option<&Channel>, code: ErrorCode, why: &str) -> Vec<u8> {
-        let why = if why.is_empty() { code.message() } else { why };
-        match channel.and_then(|channel| self.name_of(channel.as_str())) {
-            Some(name) => telling::not_subscribed(&name, telling::status(code), why),
-            None => telling::not_done(why),
-        }
-    }
-
-    fn push(&self, push: &Push<'_>) -> Vec<u8> {
-        telling::push(self, push)
-    }
-
-    fn note_publication(&self, channel: &Channel, message: &Message) {
-        if let Some(name) = self.name_of(channel.as_str()) {
-            self.report(|| webhooks::client_event(self, &name, message));
+    fn encode_error(&self, channel: Option<&Channel>, code: ErrorCode, reason: &str) -> Vec<u8> {
+        let reason = if reason.is_empty() { code.message() } else { reason };
+        match channel.and_then(|channel| self.pusher_name(channel.as_str())) {
+            Some(name) => encode::subscription_error(&name, encode::http_status(code), reason),
+            None => encode::command_error(reason),
         }
     }
 
-    fn except(&self, message: &Message) -> Option<ClientId> {
-        content::except(message)
+    fn encode_push(&self, push: &Push<'_>) -> Vec<u8> {
+        encode::push(self, push)
+    }
+
+    fn on_publish(&self, channel: &Channel, message: &Message) {
+        if let Some(name) = self.pusher_name(channel.as_str()) {
+            self.emit(|| webhooks::client_event(self, &name, message));
+        }
+    }
+
+    fn excluded_client(&self, message: &Message) -> Option<ClientId> {
+        event_data::excluded_client(message)
     }
 
     fn has_members(&self, channel: &Channel) -> bool {
-        self.name_of(channel.as_str()).is_some_and(|name| NameRules::of(&name).has_members)
+        self.pusher_name(channel.as_str())
+            .is_some_and(|name| ChannelKind::from_name(&name).is_presence)
     }
 
-    fn members(&self, channel: &Channel, users: &mut dyn Iterator<Item = &ClientInfo>) -> Vec<u8> {
-        telling::members(self, channel.as_str(), users)
+    fn encode_members(
+        &self,
+        channel: &Channel,
+        users: &mut dyn Iterator<Item = &ClientInfo>,
+    ) -> Vec<u8> {
+        encode::presence_subscription_succeeded(self, channel.as_str(), users)
     }
 
-    fn close(&self, end: &Farewell) -> (Vec<u8>, u16) {
-        telling::end(end)
+    fn encode_close(&self, close_reason: &CloseReason) -> (Vec<u8>, u16) {
+        encode::close(close_reason)
     }
 }
 

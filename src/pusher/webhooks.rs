@@ -7,10 +7,10 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::App;
-use super::app::NameRules;
-use super::content::{event, socket_id, text};
-use super::telling::sender;
-use crate::hooks::news::{NewsForm, NodeReport};
+use super::app::ChannelKind;
+use super::encode::sender_id;
+use super::event_data::{data_string, event_name, socket_id};
+use crate::hooks::webhooks::{LocalEvent, WebhookFormat};
 use crate::protocol::backend::{BackendEvent, EventKind};
 use crate::protocol::message::Message;
 
@@ -34,21 +34,25 @@ pub enum WebhookKinds {
 
 /// See the module.
 #[derive(Debug)]
-pub struct Webhooks {
+pub struct PusherFormat {
     app: Arc<App>,
     kinds: WebhookKinds,
     names: [&'static str; 4],
 }
 
-impl Webhooks {
+impl PusherFormat {
     /// Webhooks about the channels of an app. `webman`: with the names that webman gives them.
     pub fn new(app: Arc<App>, kinds: WebhookKinds, webman: bool) -> Self {
         Self { app, kinds, names: if webman { WEBMAN_NAMES } else { NAMES } }
     }
 }
 
-impl NewsForm for Webhooks {
-    fn event(&self, BackendEvent { kind, .. }: &BackendEvent, _time_ms: u64) -> Option<String> {
+impl WebhookFormat for PusherFormat {
+    fn encode_event(
+        &self,
+        BackendEvent { kind, .. }: &BackendEvent,
+        _time_ms: u64,
+    ) -> Option<String> {
         let [occupied, vacated, added, removed] = self.names;
         let (name, channel, user) = match kind {
             EventKind::Occupied { channel } => (occupied, channel, None),
@@ -60,20 +64,21 @@ impl NewsForm for Webhooks {
         if self.kinds == if user.is_some() { WebhookKinds::Channels } else { WebhookKinds::Users } {
             return None;
         }
-        let channel = self.app.name_of(channel.as_str())?;
+        let channel = self.app.pusher_name(channel.as_str())?;
         let mut event = json!({ "name": name, "channel": channel });
         if let Some(user) = user {
-            let id = self.app.user_id(user).filter(|_| NameRules::of(&channel).has_members)?;
+            let id =
+                self.app.user_id(user).filter(|_| ChannelKind::from_name(&channel).is_presence)?;
             event["user_id"] = id.into();
         }
         Some(event.to_string())
     }
 
-    fn tells_dropped(&self) -> bool {
+    fn reports_dropped(&self) -> bool {
         false
     }
 
-    fn request(&self, events: &Bytes, now_ms: u64) -> (Bytes, HeaderMap) {
+    fn build_request(&self, events: &Bytes, now_ms: u64) -> (Bytes, HeaderMap) {
         let rest = events.strip_prefix(b"{").unwrap_or_default();
         let body = [format!("{{\"time_ms\":{now_ms},").as_bytes(), rest].concat();
         let signed = [(KEY, self.app.key.clone()), (SIGNATURE, self.app.sign(&body))];
@@ -86,29 +91,29 @@ impl NewsForm for Webhooks {
 }
 
 /// A client was told that a cache channel has no event yet.
-pub(super) fn cache_miss(channel: &str) -> NodeReport {
-    report("cache_miss", json!({ "name": "cache_miss", "channel": channel }))
+pub(super) fn cache_miss(channel: &str) -> LocalEvent {
+    local_event("cache_miss", json!({ "name": "cache_miss", "channel": channel }))
 }
 
 /// A client has sent an event to the others in a channel.
-pub(super) fn client_event(app: &App, channel: &str, message: &Message) -> NodeReport {
-    let mut told = json!({
+pub(super) fn client_event(app: &App, channel: &str, message: &Message) -> LocalEvent {
+    let mut body = json!({
         "name": "client_event",
         "channel": channel,
-        "event": event(message),
-        "data": text(message),
+        "event": event_name(message),
+        "data": data_string(message),
     });
     if let Some(info) = &message.info {
-        told["socket_id"] = socket_id(info.client).into();
+        body["socket_id"] = socket_id(info.client).into();
     }
-    if let Some(user) = sender(app, channel, message) {
-        told["user_id"] = user.into();
+    if let Some(user) = sender_id(app, channel, message) {
+        body["user_id"] = user.into();
     }
-    report("client_event", told)
+    local_event("client_event", body)
 }
 
-fn report(kind: &'static str, event: Value) -> NodeReport {
-    NodeReport { kind, json: event.to_string() }
+fn local_event(kind: &'static str, event: Value) -> LocalEvent {
+    LocalEvent { kind, json: event.to_string() }
 }
 
 #[cfg(test)]
@@ -117,14 +122,14 @@ mod tests {
     use crate::protocol::channel::Channel;
     use crate::pusher::app::tests::app;
 
-    fn told(webhooks: &Webhooks, kind: EventKind) -> Option<String> {
-        webhooks.event(&BackendEvent { id: "1".to_owned(), kind, ago_ms: 0 }, 1)
+    fn encode(format: &PusherFormat, kind: EventKind) -> Option<String> {
+        format.encode_event(&BackendEvent { id: "1".to_owned(), kind, ago_ms: 0 }, 1)
     }
 
     #[test]
     fn a_webhook_is_signed() {
-        let webhooks = Webhooks::new(Arc::new(app()), WebhookKinds::All, false);
-        let (body, headers) = webhooks.request(&Bytes::from_static(b"{\"events\":[]}"), 1);
+        let format = PusherFormat::new(Arc::new(app()), WebhookKinds::All, false);
+        let (body, headers) = format.build_request(&Bytes::from_static(b"{\"events\":[]}"), 1);
         assert_eq!(body, "{\"time_ms\":1,\"events\":[]}");
         let signature = "1b3578cb5cb4049e1994d556f3145f744b6c2671ab2ae335e7f676e1f96396ec";
         assert_eq!(headers["x-pusher-signature"], signature);
@@ -132,13 +137,13 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_of_the_channels_and_users_of_its_app() {
+    fn only_the_apps_channels_and_users_are_reported() {
         let channel = |name| Channel::parse(name).expect("a name");
         let occupied = |name| EventKind::Occupied { channel: channel(name) };
         let joined =
             |name, user: &str| EventKind::Joined { channel: channel(name), user: user.to_owned() };
-        let webhooks = |kinds, webman| Webhooks::new(Arc::new(app()), kinds, webman);
-        let all = webhooks(WebhookKinds::All, false);
+        let format = |kinds, webman| PusherFormat::new(Arc::new(app()), kinds, webman);
+        let all = format(WebhookKinds::All, false);
         let added = r#"{"channel":"presence-a","name":"member_added","user_id":"7"}"#;
         for (kind, expected) in [
             (occupied("app:a"), Some(r#"{"channel":"a","name":"channel_occupied"}"#)),
@@ -148,16 +153,18 @@ mod tests {
             (joined("app:private-a", "u-7"), None),
             (EventKind::Online { user: "u-7".to_owned() }, None),
         ] {
-            assert_eq!(told(&all, kind.clone()).as_deref(), expected, "{kind:?}");
+            assert_eq!(encode(&all, kind.clone()).as_deref(), expected, "{kind:?}");
         }
         let [users, channels] =
-            [WebhookKinds::Users, WebhookKinds::Channels].map(|kinds| webhooks(kinds, true));
-        assert!(told(&users, occupied("app:a")).is_none());
+            [WebhookKinds::Users, WebhookKinds::Channels].map(|kinds| format(kinds, true));
+        assert!(encode(&users, occupied("app:a")).is_none());
         assert!(
-            told(&users, joined("app:presence-a", "u-7"))
+            encode(&users, joined("app:presence-a", "u-7"))
                 .is_some_and(|it| it.contains("user_added"))
         );
-        assert!(told(&channels, occupied("app:a")).is_some_and(|it| it.contains("channel_added")));
-        assert!(told(&channels, joined("app:presence-a", "u-7")).is_none());
+        assert!(
+            encode(&channels, occupied("app:a")).is_some_and(|it| it.contains("channel_added"))
+        );
+        assert!(encode(&channels, joined("app:presence-a", "u-7")).is_none());
     }
 }

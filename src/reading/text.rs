@@ -11,7 +11,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 pub const CURLY_QUOTES: [char; 6] = ['“', '”', '„', '‘', '’', '‚'];
 
 /// How a parser begins to say that a value is none.
-const OF_VALUES: [&str; 6] = [
+const VALUE_ERROR_PREFIXES: [&str; 6] = [
     "invalid float",
     "invalid integer",
     "invalid date",
@@ -27,13 +27,14 @@ pub fn read_text(path: &Path) -> Result<String, String> {
 }
 
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    if let Some(text) = wide(bytes) {
+    if let Some(text) = decode_utf16(bytes) {
         return text;
     }
     match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(plain(text.strip_prefix('\u{feff}').unwrap_or(text))),
+        Ok(text) => Ok(normalize_newlines(text.strip_prefix('\u{feff}').unwrap_or(text))),
         Err(error) => {
-            let before = plain(&String::from_utf8_lossy(&bytes[..error.valid_up_to()]));
+            let before =
+                normalize_newlines(&String::from_utf8_lossy(&bytes[..error.valid_up_to()]));
             let line = before.matches('\n').count() + 1;
             Err(format!("line {line} has a character that isn't UTF-8: save the file as UTF-8"))
         }
@@ -41,8 +42,8 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 }
 
 /// The text of a file in UTF-16, which some editors call "Unicode", if it has a byte-order mark.
-fn wide(bytes: &[u8]) -> Option<Result<String, String>> {
-    let order = match bytes {
+fn decode_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
+    let from_bytes = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
         // Every other byte is zero, as in no other text.
@@ -52,66 +53,67 @@ fn wide(bytes: &[u8]) -> Option<Result<String, String>> {
         _ => return None,
     };
     let (units, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = units.iter().skip(1).map(|unit| order(*unit)).collect();
+    let units: Vec<u16> = units.iter().skip(1).map(|unit| from_bytes(*unit)).collect();
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
     Some(
-        text.map(|text| plain(&text))
+        text.map(|text| normalize_newlines(&text))
             .ok_or_else(|| "it is damaged UTF-16 text: save it as UTF-8".to_owned()),
     )
 }
 
 /// The text with `\n` for every line end.
-fn plain(text: &str) -> String {
+fn normalize_newlines(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 /// A text without the quotes around it, if it has any. Some files with variables keep them.
 pub fn unquoted(text: &str) -> Option<&str> {
     let text = text.trim();
-    let within = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
-    within('"').or_else(|| within('\'')).filter(|text| !text.contains(['"', '\'']))
+    let strip_quotes = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
+    strip_quotes('"').or_else(|| strip_quotes('\'')).filter(|text| !text.contains(['"', '\'']))
 }
 
 /// Says where in a text an error is, without showing the line: it may hold a secret. Text copied from a page may
 /// have curly quotes and no-break spaces, which look right; the first one on the line is named.
-pub fn place(text: &str, at: usize) -> String {
-    let (before, behind) = text.split_at_checked(at).unwrap_or((text, ""));
-    let begin = before.rfind('\n').map_or(0, |end| end + 1);
-    let (line, column) = (before.matches('\n').count() + 1, before[begin..].chars().count() + 1);
-    let place = format!("line {line}, column {column}");
-    let characters = before[begin..].chars().chain(behind.chars().take_while(|c| *c != '\n'));
+pub fn describe_position(text: &str, offset: usize) -> String {
+    let (before, after) = text.split_at_checked(offset).unwrap_or((text, ""));
+    let line_start = before.rfind('\n').map_or(0, |end| end + 1);
+    let (line, column) =
+        (before.matches('\n').count() + 1, before[line_start..].chars().count() + 1);
+    let position = format!("line {line}, column {column}");
+    let characters = before[line_start..].chars().chain(after.chars().take_while(|c| *c != '\n'));
     match characters.into_iter().find(|c| matches!(c, '\u{a0}' | '\u{2018}'..='\u{201f}')) {
-        Some('\u{a0}') => format!("{place} (the line has a no-break space: type a plain one)"),
-        Some(quote) => format!("{place} (the line has the quote {quote}: type a plain one)"),
-        None => place,
+        Some('\u{a0}') => format!("{position} (the line has a no-break space: type a plain one)"),
+        Some(quote) => format!("{position} (the line has the quote {quote}: type a plain one)"),
+        None => position,
     }
 }
 
 /// A mistake that a parser found at a place of a text, in words that name the mistake. Shows no value: it may be a
 /// secret.
-pub fn mistake(text: &str, at: Range<usize>, found: &str) -> String {
-    match found {
-        "duplicate key" => text.get(at).map(|key| format!("duplicate key `{key}`")),
-        _ if OF_VALUES.iter().any(|begin| found.starts_with(begin)) => {
-            unquoted_value(text, at.start)
+pub fn explain_parse_error(text: &str, span: Range<usize>, message: &str) -> String {
+    match message {
+        "duplicate key" => text.get(span).map(|key| format!("duplicate key `{key}`")),
+        _ if VALUE_ERROR_PREFIXES.iter().any(|prefix| message.starts_with(prefix)) => {
+            missing_quotes_hint(text, span.start)
         }
         _ => None,
     }
-    .unwrap_or_else(|| found.to_owned())
+    .unwrap_or_else(|| message.to_owned())
 }
 
 /// The advice to put quotes around the value at this place, if it has none and is neither a number nor a boolean.
-fn unquoted_value(text: &str, at: usize) -> Option<String> {
-    let (before, behind) = text.split_at_checked(at)?;
+fn missing_quotes_hint(text: &str, offset: usize) -> Option<String> {
+    let (before, after) = text.split_at_checked(offset)?;
     let (_, line) = before.rsplit_once('\n').unwrap_or(("", before));
     let (key, before) = line.split_once('=').unwrap_or(("", line));
-    let ends = |c: char| c.is_whitespace() || ",[]{}#\"'".contains(c);
-    let begin = before.rsplit(ends).next().unwrap_or_default();
-    let end = behind.split(ends).next().unwrap_or_default();
-    let value = format!("{begin}{end}");
-    let is_text = value.contains(|c: char| c.is_alphabetic() || ".:".contains(c));
+    let is_delimiter = |c: char| c.is_whitespace() || ",[]{}#\"'".contains(c);
+    let head = before.rsplit(is_delimiter).next().unwrap_or_default();
+    let tail = after.split(is_delimiter).next().unwrap_or_default();
+    let value = format!("{head}{tail}");
+    let is_string = value.contains(|c: char| c.is_alphabetic() || ".:".contains(c));
     let in_quotes = before.contains(['"', '\'']) && !before.contains('[');
-    if !is_text || in_quotes || ["true", "false"].contains(&&*value.to_ascii_lowercase()) {
+    if !is_string || in_quotes || ["true", "false"].contains(&&*value.to_ascii_lowercase()) {
         return None;
     }
     Some(match (key.trim(), before.contains('[')) {
@@ -126,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_read_as_editors_save_it() {
+    fn the_bom_is_stripped_and_line_endings_are_normalized() {
         for saved in ["a\nb\n", "\u{feff}a\nb\n", "a\r\nb\r\n", "a\rb\r", "\u{feff}a\r\nb\r\n"] {
             assert_eq!(decode(saved.as_bytes()), Ok("a\nb\n".to_owned()), "{saved:?}");
         }
@@ -134,11 +136,11 @@ mod tests {
     }
 
     #[test]
-    fn utf_16_is_read_and_other_encodings_are_named() {
-        let wide = |text: &str| text.encode_utf16().collect::<Vec<u16>>();
-        let marked = "\u{feff}a = \"ä\"\r\n";
-        let little: Vec<u8> = wide(marked).into_iter().flat_map(u16::to_le_bytes).collect();
-        let big: Vec<u8> = wide(marked).into_iter().flat_map(u16::to_be_bytes).collect();
+    fn utf_16_is_decoded_and_other_encodings_are_reported() {
+        let to_utf16 = |text: &str| text.encode_utf16().collect::<Vec<u16>>();
+        let with_bom = "\u{feff}a = \"ä\"\r\n";
+        let little: Vec<u8> = to_utf16(with_bom).into_iter().flat_map(u16::to_le_bytes).collect();
+        let big: Vec<u8> = to_utf16(with_bom).into_iter().flat_map(u16::to_be_bytes).collect();
         for bytes in [&little, &big] {
             assert_eq!(decode(bytes), Ok("a = \"ä\"\n".to_owned()));
             for damaged in [&bytes[2..], &bytes[..bytes.len() - 1]] {
@@ -152,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn missing_quotes_and_second_keys_are_named() {
-        let said = |text: &str| {
+    fn missing_quotes_and_duplicate_keys_are_explained() {
+        let explain = |text: &str| {
             let error = text.parse::<toml::Table>().expect_err(text);
-            mistake(text, error.span().expect("a place"), error.message())
+            explain_parse_error(text, error.span().expect("a place"), error.message())
         };
         for (text, expected) in [
             ("listen = 0.0.0.0:8000", "text needs quotes: listen = \"…\""),
@@ -169,11 +171,11 @@ mod tests {
             ("copies = 2\ncopies = 3", "duplicate key `copies`"),
             ("[client]\n[log]\n[client]", "duplicate key `client`"),
         ] {
-            assert_eq!(said(text), expected, "{text}");
+            assert_eq!(explain(text), expected, "{text}");
         }
         for other in ["copies = 3,", "copies three", "listen = \"a", "dev = True", "name = \"a\" b"]
         {
-            assert!(!said(other).contains("needs quotes"), "{other}: {}", said(other));
+            assert!(!explain(other).contains("needs quotes"), "{other}: {}", explain(other));
         }
     }
 }

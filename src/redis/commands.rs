@@ -6,19 +6,19 @@ mod table;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::cluster_wide::ClusterWideCommand;
 use super::errors::{QUOTED_BYTES_MAX, quoted, wrong_arity};
-use super::pubsub::TopicFamily;
+use super::pubsub::PubSubType;
 use super::resp::Resp;
 use super::session::RedisSession;
-use super::surveys::RedisSurvey;
-use super::transaction::TransactionVerb;
+use super::transaction::TransactionCommand;
 use super::values::Planner;
 use crate::bus::BusSpace;
 use crate::ports::PortRights;
 use table::COMMANDS;
 
 /// Answers a command at once, of what this node knows.
-pub type LocalAnswer = fn(&mut RedisSession, &[&[u8]]) -> Result<Resp, Resp>;
+pub type LocalHandler = fn(&mut RedisSession, &[&[u8]]) -> Result<Resp, Resp>;
 
 /// A row of the table.
 #[derive(Debug)]
@@ -29,12 +29,12 @@ pub struct RedisCommand {
     pub arity: i8,
     /// How it runs.
     pub kind: CommandKind,
-    keys: KeyPlaces,
+    keys: KeyPositions,
 }
 
 /// Which words of a command are keys. A negative place counts from the end.
 #[derive(Clone, Copy, Debug)]
-struct KeyPlaces {
+struct KeyPositions {
     first: i8,
     last: i8,
     step: i8,
@@ -50,58 +50,59 @@ pub enum CommandKind {
     /// It sends a message.
     Publish(BusSpace),
     /// It begins subscriptions.
-    Subscribe(TopicFamily),
+    Subscribe(PubSubType),
     /// It ends them.
-    Unsubscribe(TopicFamily),
+    Unsubscribe(PubSubType),
     /// It asks all nodes.
-    Survey(RedisSurvey),
+    ClusterWide(ClusterWideCommand),
     /// It begins, guards or ends a transaction.
-    Transaction(TransactionVerb),
+    Transaction(TransactionCommand),
     /// It runs or keeps a script. The rights of the client hold for each command of that.
     Script,
     /// This node answers it alone.
-    Local(LocalAnswer),
+    Local(LocalHandler),
     /// The same, even before the client has logged in.
-    Greeting(LocalAnswer),
+    NoAuth(LocalHandler),
     /// Its second word names a subcommand, which has a row of its own.
-    Family,
+    Container,
 }
 
 /// Why words are no command.
 #[derive(Clone, Debug)]
-pub enum NoCommand {
+pub enum LookupError {
     /// The table lacks this name.
     Unknown(String),
     /// This command has another number of words.
-    Arity(&'static RedisCommand),
+    WrongArity(&'static RedisCommand),
 }
 
-impl NoCommand {
+impl LookupError {
     /// The error of Redis for these words.
-    pub fn reply(&self, words: &[&[u8]]) -> Resp {
-        match (self, named(words[0])) {
-            (Self::Arity(command), _) => wrong_arity(command.name),
-            (Self::Unknown(_), Some(_)) => unknown_subcommand(words),
+    pub fn to_reply(&self, args: &[&[u8]]) -> Resp {
+        match (self, lookup_top_level(args[0])) {
+            (Self::WrongArity(command), _) => wrong_arity(command.name),
+            (Self::Unknown(_), Some(_)) => unknown_subcommand(args),
             (Self::Unknown(_), None) => {
-                let mut arguments = String::new();
-                for word in &words[1..] {
-                    let Some(room @ 1..) = QUOTED_BYTES_MAX.checked_sub(arguments.len()) else {
+                let mut quoted_args = String::new();
+                for arg in &args[1..] {
+                    let Some(remaining @ 1..) = QUOTED_BYTES_MAX.checked_sub(quoted_args.len())
+                    else {
                         break;
                     };
-                    arguments += &format!("'{}' ", quoted(&word[..word.len().min(room)]));
+                    quoted_args += &format!("'{}' ", quoted(&arg[..arg.len().min(remaining)]));
                 }
-                let name = quoted(words[0]);
+                let name = quoted(args[0]);
                 Resp::error(format!(
-                    "ERR unknown command '{name}', with args beginning with: {arguments}"
+                    "ERR unknown command '{name}', with args beginning with: {quoted_args}"
                 ))
             }
         }
     }
 }
 
-fn unknown_subcommand(words: &[&[u8]]) -> Resp {
-    let (family, name) = (quoted(words[0]).to_ascii_uppercase(), quoted(words[1]));
-    Resp::error(format!("ERR unknown subcommand '{name}'. Try {family} HELP."))
+fn unknown_subcommand(args: &[&[u8]]) -> Resp {
+    let (container, name) = (quoted(args[0]).to_ascii_uppercase(), quoted(args[1]));
+    Resp::error(format!("ERR unknown subcommand '{name}'. Try {container} HELP."))
 }
 
 /// All commands and subcommands.
@@ -111,66 +112,68 @@ pub fn all() -> &'static [RedisCommand] {
 
 /// Whether the door serves a command that `INFO commandstats` of a Redis names. Before version 7, that has only the
 /// first word of a subcommand.
-pub fn is_served(name: &str) -> bool {
-    find_row(name.as_bytes()).is_some()
-        || name.get(..8).is_some_and(|family| family.eq_ignore_ascii_case("cluster|"))
+pub fn is_supported(name: &str) -> bool {
+    find_by_full_name(name.as_bytes()).is_some()
+        || name.get(..8).is_some_and(|container| container.eq_ignore_ascii_case("cluster|"))
 }
 
-fn find_row(name: &[u8]) -> Option<&'static RedisCommand> {
+fn find_by_full_name(name: &[u8]) -> Option<&'static RedisCommand> {
     COMMANDS.iter().find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The command that a request means; it has at least one word.
-pub fn find(words: &[&[u8]]) -> Result<&'static RedisCommand, NoCommand> {
-    let unknown = |name: String| NoCommand::Unknown(name.to_ascii_lowercase());
-    let mut command = named(words[0]).ok_or_else(|| unknown(quoted(words[0])))?;
-    if let Some(word) = words.get(1).filter(|_| command.has_subcommands()) {
+pub fn lookup(args: &[&[u8]]) -> Result<&'static RedisCommand, LookupError> {
+    let unknown = |name: String| LookupError::Unknown(name.to_ascii_lowercase());
+    let mut command = lookup_top_level(args[0]).ok_or_else(|| unknown(quoted(args[0])))?;
+    if let Some(arg) = args.get(1).filter(|_| command.has_subcommands()) {
         let found = command
             .subcommands()
-            .find(|it| it.name.as_bytes()[command.name.len() + 1..].eq_ignore_ascii_case(word));
-        command = found.ok_or_else(|| unknown(format!("{}|{}", command.name, quoted(word))))?;
+            .find(|it| it.name.as_bytes()[command.name.len() + 1..].eq_ignore_ascii_case(arg));
+        command = found.ok_or_else(|| unknown(format!("{}|{}", command.name, quoted(arg))))?;
     }
-    let least = usize::from(command.arity.unsigned_abs());
-    match words.len() == least || (command.arity < 0 && words.len() > least) {
+    let min_args = usize::from(command.arity.unsigned_abs());
+    match args.len() == min_args || (command.arity < 0 && args.len() > min_args) {
         true => Ok(command),
-        false => Err(NoCommand::Arity(command)),
+        false => Err(LookupError::WrongArity(command)),
     }
 }
 
 /// The command with this first word.
-fn named(word: &[u8]) -> Option<&'static RedisCommand> {
+fn lookup_top_level(arg: &[u8]) -> Option<&'static RedisCommand> {
     static BY_NAME: LazyLock<Vec<(u128, &RedisCommand)>> = LazyLock::new(|| {
-        let mut rows: Vec<_> = (COMMANDS.iter().filter(|it| !it.is_subcommand()))
-            .filter_map(|command| Some((packed(command.name.as_bytes())?, command)))
+        let mut entries: Vec<_> = (COMMANDS.iter().filter(|it| !it.is_subcommand()))
+            .filter_map(|command| Some((lookup_key(command.name.as_bytes())?, command)))
             .collect();
-        rows.sort_by_key(|(name, _)| *name);
-        rows
+        entries.sort_by_key(|(name, _)| *name);
+        entries
     });
-    let at = BY_NAME.binary_search_by_key(&packed(word)?, |(name, _)| *name).ok()?;
-    Some(BY_NAME[at].1)
+    let index = BY_NAME.binary_search_by_key(&lookup_key(arg)?, |(name, _)| *name).ok()?;
+    Some(BY_NAME[index].1)
 }
 
 /// A short word in lower case, and its length, as one number.
-fn packed(word: &[u8]) -> Option<u128> {
+fn lookup_key(arg: &[u8]) -> Option<u128> {
     let mut bytes = [0; 16];
-    let (length, letters) = bytes.split_first_mut()?;
-    letters.get_mut(..word.len())?.copy_from_slice(word);
-    *length = word.len() as u8;
+    let (length, name_bytes) = bytes.split_first_mut()?;
+    name_bytes.get_mut(..arg.len())?.copy_from_slice(arg);
+    *length = arg.len() as u8;
     bytes.make_ascii_lowercase();
     Some(u128::from_le_bytes(bytes))
 }
 
 impl RedisCommand {
     /// Whether a client with these rights may send it.
-    pub fn allows(&self, rights: PortRights) -> bool {
+    pub fn is_allowed(&self, rights: PortRights) -> bool {
         match self.kind {
-            CommandKind::Write(_) | CommandKind::Survey(RedisSurvey::Flush { .. }) => rights.manage,
+            CommandKind::Write(_) | CommandKind::ClusterWide(ClusterWideCommand::Flush { .. }) => {
+                rights.manage
+            }
             CommandKind::Script if self.name == "script|flush" => rights.manage,
             CommandKind::Publish(_) => rights.publish,
             CommandKind::Read(_)
             | CommandKind::Subscribe(_)
-            | CommandKind::Survey(_)
-            | CommandKind::Transaction(TransactionVerb::Watch) => rights.read,
+            | CommandKind::ClusterWide(_)
+            | CommandKind::Transaction(TransactionCommand::Watch) => rights.read,
             _ => rights.read || self.name != "client|list",
         }
     }
@@ -180,13 +183,14 @@ impl RedisCommand {
     }
 
     fn has_subcommands(&self) -> bool {
-        matches!(self.kind, CommandKind::Family) || self.name == "command"
+        matches!(self.kind, CommandKind::Container) || self.name == "command"
     }
 
     fn subcommands(&self) -> impl Iterator<Item = &'static Self> + use<> {
-        let family = self.name;
-        let is_of_family = move |name: &str| name.split_once('|').is_some_and(|it| it.0 == family);
-        COMMANDS.iter().filter(move |command| is_of_family(command.name))
+        let container = self.name;
+        let is_in_container =
+            move |name: &str| name.split_once('|').is_some_and(|it| it.0 == container);
+        COMMANDS.iter().filter(move |command| is_in_container(command.name))
     }
 }
 
@@ -201,9 +205,9 @@ impl Default for CommandCounts {
 }
 
 impl CommandCounts {
-    pub(super) fn count(&self, command: &RedisCommand) {
-        if let Some(row) = COMMANDS.element_offset(command) {
-            self.0[row].fetch_add(1, Ordering::Relaxed);
+    pub(super) fn increment(&self, command: &RedisCommand) {
+        if let Some(index) = COMMANDS.element_offset(command) {
+            self.0[index].fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -218,24 +222,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_row_is_found_by_its_own_words_in_any_case() {
-        for command in all().iter().filter(|it| !matches!(it.kind, CommandKind::Family)) {
+    fn every_command_is_found_case_insensitively() {
+        for command in all().iter().filter(|it| !matches!(it.kind, CommandKind::Container)) {
             let name = command.name.to_ascii_uppercase();
-            let mut words: Vec<_> = name.split('|').map(str::as_bytes).collect();
-            assert!(words.len() <= command.arity.unsigned_abs().into(), "{name}");
-            words.resize(command.arity.unsigned_abs().into(), b"x");
-            assert!(find(&words).is_ok_and(|found| std::ptr::eq(found, command)), "{name}");
-            assert!(is_served(&name));
+            let mut args: Vec<_> = name.split('|').map(str::as_bytes).collect();
+            assert!(args.len() <= command.arity.unsigned_abs().into(), "{name}");
+            args.resize(command.arity.unsigned_abs().into(), b"x");
+            assert!(lookup(&args).is_ok_and(|found| std::ptr::eq(found, command)), "{name}");
+            assert!(is_supported(&name));
         }
     }
 
     #[test]
     fn other_names_are_unknown() {
         for name in ["lpush", "get\0", "", "client|id", "a-name-of-many-letters"] {
-            assert!(matches!(find(&[name.as_bytes()]), Err(NoCommand::Unknown(it)) if it == name));
+            assert!(
+                matches!(lookup(&[name.as_bytes()]), Err(LookupError::Unknown(it)) if it == name)
+            );
         }
-        let found = find(&[b"CONFIG", b"Set"]);
-        assert!(matches!(found, Err(NoCommand::Unknown(name)) if name == "config|set"));
-        assert!(!is_served("config|set") && is_served("cluster|info"));
+        let found = lookup(&[b"CONFIG", b"Set"]);
+        assert!(matches!(found, Err(LookupError::Unknown(name)) if name == "config|set"));
+        assert!(!is_supported("config|set") && is_supported("cluster|info"));
     }
 }

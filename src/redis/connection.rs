@@ -4,147 +4,166 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::RedisDoor;
-use super::resp::{RequestReader, Resp, RespFault, RespRequest};
-use super::session::{RedisSession, RequestFate};
-use crate::ports::{PortConnection, PortWire, WireError, WireNews};
+use super::RedisService;
+use super::resp::{ProtocolError, RequestReader, Resp, RespRequest};
+use super::session::{RedisSession, RequestOutcome};
+use crate::ports::{BufferedSocket, ConnectionError, PortConnection, SocketEvent};
 
 /// Many libraries write a whole pipeline before they read. So the node reads on while its answers wait, up to so much.
-const WAITING_INPUT_BYTES_MAX: usize = 64 << 20;
+const BUFFERED_INPUT_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct RedisConnection {
-    wire: PortWire,
+    socket: BufferedSocket,
     reader: RequestReader,
     session: RedisSession,
     /// Whether no more input comes.
-    has_ended: bool,
+    is_eof: bool,
     /// What was wrong with the input. The answers to the requests before it still go out.
-    fault: Option<RespFault>,
+    protocol_error: Option<ProtocolError>,
 }
 
 /// Why the connection takes no further request now.
-enum Standstill {
-    NoRequest,
+enum StopReason {
+    NeedsInput,
     /// Many answers wait for the client to read them.
-    BackedUp,
+    OutputCongested,
     /// Other nodes are behind with messages.
-    BusIsFull,
+    BusFull,
     /// The client was refused too often.
-    Pause(Duration),
+    Throttled(Duration),
     Quit,
-    Fault(RespFault),
+    InvalidInput(ProtocolError),
 }
 
 impl RedisConnection {
-    pub(super) fn new(door: Arc<RedisDoor>, PortConnection { wire, seat }: PortConnection) -> Self {
-        let session = RedisSession::new(door, seat);
-        Self { wire, reader: RequestReader::default(), session, has_ended: false, fault: None }
+    pub(super) fn new(
+        service: Arc<RedisService>,
+        PortConnection { socket, entry }: PortConnection,
+    ) -> Self {
+        let session = RedisSession::new(service, entry);
+        Self {
+            socket,
+            reader: RequestReader::default(),
+            session,
+            is_eof: false,
+            protocol_error: None,
+        }
     }
 
-    pub(super) async fn serve(mut self) -> Result<(), WireError> {
+    pub(super) async fn serve(mut self) -> Result<(), ConnectionError> {
         loop {
-            let standstill = self.take_requests().await?;
-            self.finish_run().await;
+            let stop_reason = self.process_requests().await?;
+            self.finish_batch().await;
             self.session.report_commands();
-            match standstill {
-                _ if self.wire.is_backed_up() => self.wait_for_reader().await?,
-                Standstill::BackedUp => {}
-                Standstill::NoRequest if !self.has_ended => self.wait().await?,
-                Standstill::NoRequest | Standstill::Quit => return self.wire.flush().await,
-                Standstill::BusIsFull => {
-                    self.wire.write_at_once().await;
-                    self.session.door.parts.bus.room().await;
+            match stop_reason {
+                _ if self.socket.is_congested() => self.wait_for_client_to_read().await?,
+                StopReason::OutputCongested => {}
+                StopReason::NeedsInput if !self.is_eof => self.wait_for_event().await?,
+                StopReason::NeedsInput | StopReason::Quit => return self.socket.flush().await,
+                StopReason::BusFull => {
+                    self.socket.try_flush().await;
+                    self.session.service.context.bus.wait_for_capacity().await;
                 }
-                Standstill::Pause(pause) => {
-                    self.wire.write_at_once().await;
-                    sleep(pause).await;
+                StopReason::Throttled(delay) => {
+                    self.socket.try_flush().await;
+                    sleep(delay).await;
                 }
-                Standstill::Fault(fault) => return self.close_for(fault).await,
+                StopReason::InvalidInput(protocol_error) => {
+                    return self.close_with_error(protocol_error).await;
+                }
             }
         }
     }
 
-    async fn take_requests(&mut self) -> Result<Standstill, WireError> {
+    async fn process_requests(&mut self) -> Result<StopReason, ConnectionError> {
         loop {
-            let Self { wire, reader, session, .. } = self;
+            let Self { socket, reader, session, .. } = self;
             if session.has_quit {
-                return Ok(Standstill::Quit);
-            } else if let Some(fault) = self.fault {
-                return Ok(Standstill::Fault(fault));
+                return Ok(StopReason::Quit);
+            } else if let Some(protocol_error) = self.protocol_error {
+                return Ok(StopReason::InvalidInput(protocol_error));
             }
-            if !wire.is_backed_up() {
-                session.subscriptions.deliver(session.version, &mut wire.output)?;
+            if !socket.is_congested() {
+                session.subscriptions.deliver(session.version, &mut socket.output)?;
             }
-            if wire.is_backed_up() {
-                return Ok(Standstill::BackedUp);
+            if socket.is_congested() {
+                return Ok(StopReason::OutputCongested);
             }
-            if let Some(pause) = session.pace.take_pause() {
-                return Ok(Standstill::Pause(pause));
+            if let Some(delay) = session.throttle.take_delay() {
+                return Ok(StopReason::Throttled(delay));
             }
-            let fate = match reader.next(&mut wire.input, session.limits()) {
-                Ok(Some(RespRequest::Command(words))) => {
-                    session.take(&words, &mut wire.output).await?
+            let outcome = match reader.next(&mut socket.input, session.limits()) {
+                Ok(Some(RespRequest::Command(args))) => {
+                    session.handle_request(&args, &mut socket.output).await?
                 }
-                Ok(Some(RespRequest::TooLarge)) => session.refuse_large(&mut wire.output),
-                Ok(None) => return Ok(Standstill::NoRequest),
-                Err(fault) => return Ok(Standstill::Fault(*self.fault.insert(fault))),
+                Ok(Some(RespRequest::TooLarge)) => session.reject_oversized(&mut socket.output),
+                Ok(None) => return Ok(StopReason::NeedsInput),
+                Err(protocol_error) => {
+                    return Ok(StopReason::InvalidInput(
+                        *self.protocol_error.insert(protocol_error),
+                    ));
+                }
             };
-            if fate != RequestFate::Taken {
+            if outcome != RequestOutcome::Accepted {
                 self.reader.put_back();
-                if fate == RequestFate::AfterRoom {
-                    return Ok(Standstill::BusIsFull);
+                if outcome == RequestOutcome::WaitForBus {
+                    return Ok(StopReason::BusFull);
                 }
-                self.finish_run().await;
+                self.finish_batch().await;
             }
         }
     }
 
     /// Writes the answers of the commands that are under way, as far as the output has room.
-    async fn finish_run(&mut self) {
-        let RedisSession { pipeline, door, version, .. } = &mut self.session;
-        pipeline.settle(&door.parts.bus).await;
-        while !self.wire.is_backed_up()
-            && let Some(answer) = pipeline.next_answer().await
+    async fn finish_batch(&mut self) {
+        let RedisSession { pipeline, service, version, .. } = &mut self.session;
+        pipeline.sync_subscriptions(&service.context.bus).await;
+        while !self.socket.is_congested()
+            && let Some(reply) = pipeline.next_reply().await
         {
-            answer.write(*version, &mut self.wire.output);
+            reply.write(*version, &mut self.socket.output);
         }
     }
 
     /// Waits for requests or messages.
-    async fn wait(&mut self) -> Result<(), WireError> {
+    async fn wait_for_event(&mut self) -> Result<(), ConnectionError> {
         let Some(subscriber) = self.session.subscriptions.subscriber() else {
-            return self.wire.exchange(true).await.map(|news| self.note(news));
+            return self.socket.next_event(true).await.map(|event| self.handle_event(event));
         };
         tokio::select! {
             biased;
-            news = self.wire.exchange(true) => news.map(|news| self.note(news)),
+            event = self.socket.next_event(true) => event.map(|event| self.handle_event(event)),
             () = subscriber.ready() => Ok(()),
         }
     }
 
     /// Waits until the client has read its answers, or has sent more.
-    async fn wait_for_reader(&mut self) -> Result<(), WireError> {
-        if self.has_ended || self.wire.input.len() > WAITING_INPUT_BYTES_MAX {
-            return self.wire.flush().await;
+    async fn wait_for_client_to_read(&mut self) -> Result<(), ConnectionError> {
+        if self.is_eof || self.socket.input.len() > BUFFERED_INPUT_BYTES_MAX {
+            return self.socket.flush().await;
         }
         tokio::select! {
-            news = self.wire.exchange(true) => news.map(|news| self.note(news)),
-            error = self.session.subscriptions.cut_off() => Err(error),
+            event = self.socket.next_event(true) => event.map(|event| self.handle_event(event)),
+            error = self.session.subscriptions.disconnected() => Err(error),
         }
     }
 
-    fn note(&mut self, news: WireNews) {
-        if news == WireNews::Closing {
-            self.wire.read_rest();
+    fn handle_event(&mut self, event: SocketEvent) {
+        if event == SocketEvent::Closing {
+            self.socket.read_remaining();
         }
-        self.has_ended |= matches!(news, WireNews::Ended | WireNews::Closing);
+        self.is_eof |= matches!(event, SocketEvent::Eof | SocketEvent::Closing);
     }
 
-    async fn close_for(mut self, fault: RespFault) -> Result<(), WireError> {
-        let error = Resp::error(format!("ERR Protocol error: {fault}"));
-        error.write(self.session.version, &mut self.wire.output);
-        self.wire.flush().await?;
-        let detail = format!("it doesn't speak RESP: {}", fault.to_string().escape_debug());
-        Err(WireError::Refused { reason: "protocol", detail })
+    async fn close_with_error(
+        mut self,
+        protocol_error: ProtocolError,
+    ) -> Result<(), ConnectionError> {
+        let error = Resp::error(format!("ERR Protocol error: {protocol_error}"));
+        error.write(self.session.version, &mut self.socket.output);
+        self.socket.flush().await?;
+        let detail =
+            format!("it doesn't speak RESP: {}", protocol_error.to_string().escape_debug());
+        Err(ConnectionError::Refused { reason: "protocol", detail })
     }
 }

@@ -1,49 +1,49 @@
 //! The errors that several commands answer with. Where Redis has the same error, the text is that of Redis, because
 //! libraries compare it.
-use super::resp::{Resp, integer};
+use super::resp::{Resp, parse_integer};
 use crate::bus::BusError;
-use crate::protocol::value::ValueLimit;
+use crate::protocol::value::ValueLimitError;
 use crate::store::StoreError;
 
 /// Bytes of the values or keys in one answer.
-pub(super) const ANSWER_BYTES_MAX: usize = 30 << 20;
+pub(super) const REPLY_BYTES_MAX: usize = 30 << 20;
 /// An error repeats at most so many bytes of a client's word.
 pub(super) const QUOTED_BYTES_MAX: usize = 128;
 
-pub(super) const SYNTAX: Resp = Resp::fixed_error("ERR syntax error");
-pub(super) const NO_INTEGER: Resp =
-    Resp::fixed_error("ERR value is not an integer or out of range");
-pub(super) const NO_MEMORY: Resp =
-    Resp::fixed_error("OOM command not allowed when used memory > 'maxmemory'.");
-pub(super) const NO_LOGIN: Resp = Resp::fixed_error("NOAUTH Authentication required.");
+pub(super) const SYNTAX: Resp = Resp::static_error("ERR syntax error");
+pub(super) const NOT_AN_INTEGER: Resp =
+    Resp::static_error("ERR value is not an integer or out of range");
+pub(super) const OOM: Resp =
+    Resp::static_error("OOM command not allowed when used memory > 'maxmemory'.");
+pub(super) const NOAUTH: Resp = Resp::static_error("NOAUTH Authentication required.");
 
 /// An argument that must be a number.
-pub(super) fn number(word: &[u8]) -> Result<i64, Resp> {
-    integer(word).ok_or(NO_INTEGER)
+pub(super) fn integer_arg(arg: &[u8]) -> Result<i64, Resp> {
+    parse_integer(arg).ok_or(NOT_AN_INTEGER)
 }
 
 /// A word of a client, for an error.
-pub(super) fn quoted(word: &[u8]) -> String {
-    String::from_utf8_lossy(&word[..word.len().min(QUOTED_BYTES_MAX)]).into_owned()
+pub(super) fn quoted(arg: &[u8]) -> String {
+    String::from_utf8_lossy(&arg[..arg.len().min(QUOTED_BYTES_MAX)]).into_owned()
 }
 
 pub(super) fn wrong_arity(command: &str) -> Resp {
     Resp::error(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
-pub(super) fn long_answer() -> Resp {
+pub(super) fn reply_too_large() -> Resp {
     Resp::error(format!(
-        "ERR the answer would have more than {ANSWER_BYTES_MAX} bytes; ask for less"
+        "ERR the answer would have more than {REPLY_BYTES_MAX} bytes; ask for less"
     ))
 }
 
 /// Whether an answer says that its command didn't run, and may be repeated.
-pub(super) fn is_try_again(answer: &Resp) -> bool {
-    matches!(answer, Resp::Error(text) if text.starts_with("TRYAGAIN "))
+pub(super) fn is_try_again(reply: &Resp) -> bool {
+    matches!(reply, Resp::Error(text) if text.starts_with("TRYAGAIN "))
 }
 
-impl From<ValueLimit> for Resp {
-    fn from(limit: ValueLimit) -> Self {
+impl From<ValueLimitError> for Resp {
+    fn from(limit: ValueLimitError) -> Self {
         Self::error(format!("ERR {limit}"))
     }
 }
@@ -51,14 +51,16 @@ impl From<ValueLimit> for Resp {
 impl From<StoreError> for Resp {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::NoMemory => NO_MEMORY,
+            StoreError::NoMemory => OOM,
             StoreError::Busy
             | StoreError::NoReplica
             | StoreError::NotServing
             | StoreError::ReadTimeout => Self::error(format!("TRYAGAIN {error}")),
             StoreError::NoDisk => Self::error(format!("MISCONF {error}")),
             // Not `TRYAGAIN`: some libraries would repeat the command by themselves.
-            StoreError::Unknown => Self::error(format!("ERR the outcome is unknown: {error}")),
+            StoreError::OutcomeUnknown => {
+                Self::error(format!("ERR the outcome is unknown: {error}"))
+            }
             _ => Self::error(format!("ERR {error}")),
         }
     }
@@ -67,7 +69,7 @@ impl From<StoreError> for Resp {
 impl From<BusError> for Resp {
     fn from(error: BusError) -> Self {
         match error {
-            BusError::Full => NO_MEMORY,
+            BusError::Full => OOM,
             _ => Self::error(format!("ERR {error}")),
         }
     }

@@ -5,7 +5,7 @@ use super::resp::Resp;
 pub const PATTERN_BYTES_MAX: usize = 1 << 10;
 
 /// The pattern of a client, unless it is too long.
-pub(super) fn checked(pattern: &[u8]) -> Result<&[u8], Resp> {
+pub(super) fn check_length(pattern: &[u8]) -> Result<&[u8], Resp> {
     match pattern.len() {
         ..=PATTERN_BYTES_MAX => Ok(pattern),
         bytes => Err(Resp::error(format!(
@@ -15,23 +15,24 @@ pub(super) fn checked(pattern: &[u8]) -> Result<&[u8], Resp> {
 }
 
 /// Whether a pattern fits a name. As in Redis, only the empty pattern fits the empty name.
-pub fn fits(mut pattern: &[u8], mut name: &[u8]) -> bool {
+pub fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     if name.is_empty() {
         return pattern.is_empty();
     }
     // After a mismatch, it is enough to let the last star take one more byte.
-    let (mut behind_star, mut left_by_star) = (None, name);
+    let (mut pattern_after_star, mut name_after_star) = (None, name);
     while let [byte, rest @ ..] = name {
-        if let [b'*', behind @ ..] = pattern {
-            if behind.is_empty() {
+        if let [b'*', pattern_rest @ ..] = pattern {
+            if pattern_rest.is_empty() {
                 return true;
             }
-            (pattern, behind_star, left_by_star) = (behind, Some(behind), name);
-        } else if let Some(behind) = take(pattern, *byte) {
-            (pattern, name) = (behind, rest);
-        } else if let Some(behind) = behind_star {
-            left_by_star = &left_by_star[1..];
-            (pattern, name) = (behind, left_by_star);
+            (pattern, pattern_after_star, name_after_star) =
+                (pattern_rest, Some(pattern_rest), name);
+        } else if let Some(pattern_rest) = match_byte(pattern, *byte) {
+            (pattern, name) = (pattern_rest, rest);
+        } else if let Some(pattern_rest) = pattern_after_star {
+            name_after_star = &name_after_star[1..];
+            (pattern, name) = (pattern_rest, name_after_star);
         } else {
             return false;
         }
@@ -40,25 +41,25 @@ pub fn fits(mut pattern: &[u8], mut name: &[u8]) -> bool {
 }
 
 /// The rest of a pattern, if its first part fits a byte.
-fn take(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
         [] => None,
         [b'?', rest @ ..] => Some(rest),
-        [b'[', b'^', class @ ..] => take_class(class, byte, false),
-        [b'[', class @ ..] => take_class(class, byte, true),
-        [b'\\', plain, rest @ ..] | [plain, rest @ ..] => (*plain == byte).then_some(rest),
+        [b'[', b'^', class @ ..] => match_class(class, byte, false),
+        [b'[', class @ ..] => match_class(class, byte, true),
+        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte).then_some(rest),
     }
 }
 
 /// A class without `]` ends with the pattern.
-fn take_class(mut class: &[u8], byte: u8, wanted: bool) -> Option<&[u8]> {
+fn match_class(mut class: &[u8], byte: u8, expected: bool) -> Option<&[u8]> {
     let mut found = false;
     loop {
         let (members, rest) = match class {
-            [b'\\', plain, rest @ ..] => (*plain..=*plain, rest),
-            [b']', rest @ ..] | rest @ [] => return (found == wanted).then_some(rest),
-            [one, b'-', other, rest @ ..] => (*one.min(other)..=*one.max(other), rest),
-            [plain, rest @ ..] => (*plain..=*plain, rest),
+            [b'\\', literal, rest @ ..] => (*literal..=*literal, rest),
+            [b']', rest @ ..] | rest @ [] => return (found == expected).then_some(rest),
+            [first, b'-', second, rest @ ..] => (*first.min(second)..=*first.max(second), rest),
+            [literal, rest @ ..] => (*literal..=*literal, rest),
         };
         found |= members.contains(&byte);
         class = rest;
@@ -70,8 +71,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_part_of_a_pattern_fits_what_it_should() {
-        for (pattern, fitting, other) in [
+    fn each_pattern_element_matches_correctly() {
+        for (pattern, matching, other) in [
             ("socket.io#/#*", "socket.io#/#", "socket.io#/a#"),
             ("h?llo", "hallo", "hllo"),
             ("*a*b", "xaxabb", "xaxabc"),
@@ -83,13 +84,13 @@ mod tests {
             ("a[bc", "ac", "a["),
             (r"a\", r"a\", "a"),
         ] {
-            assert!(fits(pattern.as_bytes(), fitting.as_bytes()), "{pattern} {fitting}");
-            assert!(!fits(pattern.as_bytes(), other.as_bytes()), "{pattern} {other}");
+            assert!(matches(pattern.as_bytes(), matching.as_bytes()), "{pattern} {matching}");
+            assert!(!matches(pattern.as_bytes(), other.as_bytes()), "{pattern} {other}");
         }
     }
 
     #[test]
-    fn many_stars_take_no_exponential_time() {
-        assert!(!fits(format!("{}b", "*a".repeat(200)).as_bytes(), &[b'a'; 2_000]));
+    fn many_stars_do_not_cause_exponential_backtracking() {
+        assert!(!matches(format!("{}b", "*a".repeat(200)).as_bytes(), &[b'a'; 2_000]));
     }
 }

@@ -2,12 +2,12 @@
 //! without replicas, because clients may write at every node.
 use std::fmt::Display;
 
-use super::errors::number;
+use super::errors::integer_arg;
 use super::resp::Resp;
 use super::session::RedisSession;
 use super::values::DATABASES;
-use super::{CLAIMED_VERSION, RedisDoor, commands, glob};
-use crate::memory::MemoryPart;
+use super::{REPORTED_VERSION, RedisService, commands, glob};
+use crate::memory::MemoryCategory;
 use crate::ports::PortProtocol;
 
 /// The sections of `INFO`. The last one comes only on request.
@@ -22,42 +22,49 @@ const SECTIONS: [&str; 8] = [
     "Commandstats",
 ];
 
-pub(super) fn info(session: &mut RedisSession, words: &[&[u8]]) -> Result<Resp, Resp> {
-    let asks =
-        |name: &str| words[1..].iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let (usual, all) = (words.len() == 1 || asks("default"), asks("all") || asks("everything"));
-    let wanted =
-        SECTIONS.iter().filter(|name| all || asks(name) || (usual && **name != "Commandstats"));
+pub(super) fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+    let is_requested =
+        |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let (default, all) = (
+        args.len() == 1 || is_requested("default"),
+        is_requested("all") || is_requested("everything"),
+    );
+    let requested = SECTIONS
+        .iter()
+        .filter(|name| all || is_requested(name) || (default && **name != "Commandstats"));
     let sections: Vec<_> =
-        wanted.map(|name| format!("# {name}\r\n{}", section(&session.door, name))).collect();
-    Ok(Resp::Text(sections.join("\r\n")))
+        requested.map(|name| format!("# {name}\r\n{}", section(&session.service, name))).collect();
+    Ok(Resp::Verbatim(sections.join("\r\n")))
 }
 
-fn section(door: &RedisDoor, name: &str) -> String {
-    let (ports, memory) = (&door.parts.ports, &door.parts.memory);
+fn section(service: &RedisService, name: &str) -> String {
+    let (ports, memory) = (&service.context.ports, &service.context.memory);
     let line = |name: &str, value: &dyn Display| format!("{name}:{value}\r\n");
     match name {
         "Server" => [
-            line("redis_version", &CLAIMED_VERSION),
+            line("redis_version", &REPORTED_VERSION),
             line("redis_mode", &"standalone"),
             line("orbweb_version", &env!("CARGO_PKG_VERSION")),
             line("process_id", &std::process::id()),
-            line("uptime_in_seconds", &door.opened.elapsed().as_secs()),
+            line("uptime_in_seconds", &service.started_at.elapsed().as_secs()),
         ]
         .concat(),
-        "Clients" => line("connected_clients", &ports.connections(PortProtocol::Redis)),
+        "Clients" => line("connected_clients", &ports.connection_count(PortProtocol::Redis)),
         "Memory" => [
-            line("used_memory", &MemoryPart::ALL.iter().map(|it| memory.used_by(*it)).sum::<u64>()),
+            line(
+                "used_memory",
+                &MemoryCategory::ALL.iter().map(|it| memory.used_by(*it)).sum::<u64>(),
+            ),
             line("maxmemory", &memory.max()),
             line("maxmemory_policy", &"noeviction"),
         ]
         .concat(),
         // The port opens only after the node has read its data.
         "Persistence" => line("loading", &0),
-        "Stats" => line("total_commands_processed", &ports.commands(PortProtocol::Redis)),
+        "Stats" => line("total_commands_processed", &ports.command_count(PortProtocol::Redis)),
         "Replication" => line("role", &"master") + &line("connected_slaves", &0),
         "Cluster" => line("cluster_enabled", &0),
-        _ => (commands::all().iter().zip(door.counts.calls()))
+        _ => (commands::all().iter().zip(service.command_counts.calls()))
             .filter(|(_, calls)| *calls > 0)
             .map(|(command, calls)| format!("cmdstat_{}:calls={calls}\r\n", command.name))
             .collect(),
@@ -65,8 +72,9 @@ fn section(door: &RedisDoor, name: &str) -> String {
 }
 
 /// The settings of Redis that libraries ask for, with the values that describe a node.
-pub(super) fn config_get(session: &mut RedisSession, words: &[&[u8]]) -> Result<Resp, Resp> {
-    let (databases, memory) = (DATABASES.to_string(), session.door.parts.memory.max().to_string());
+pub(super) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+    let (databases, memory) =
+        (DATABASES.to_string(), session.service.context.memory.max().to_string());
     let settings = [
         ("appendonly", "no"),
         ("databases", &databases),
@@ -77,15 +85,15 @@ pub(super) fn config_get(session: &mut RedisSession, words: &[&[u8]]) -> Result<
         ("timeout", "0"),
     ];
     let patterns =
-        words[2..].iter().map(|word| glob::checked(word).map(<[u8]>::to_ascii_lowercase));
+        args[2..].iter().map(|arg| glob::check_length(arg).map(<[u8]>::to_ascii_lowercase));
     let patterns = patterns.collect::<Result<Vec<_>, _>>()?;
-    let asked = (settings.into_iter())
-        .filter(|(name, _)| patterns.iter().any(|pattern| glob::fits(pattern, name.as_bytes())));
-    Ok(Resp::Map(asked.flat_map(|(name, value)| [name, value].map(Resp::bulk)).collect()))
+    let matching = (settings.into_iter())
+        .filter(|(name, _)| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes())));
+    Ok(Resp::Map(matching.flat_map(|(name, value)| [name, value].map(Resp::bulk)).collect()))
 }
 
 pub(super) fn time(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
-    let now = (session.door.parts.wall)();
+    let now = (session.service.context.wall_clock)();
     let parts = [now.as_secs(), now.subsec_micros().into()];
     Ok(Resp::Array(parts.map(|part| Resp::bulk(part.to_string())).into()))
 }
@@ -95,19 +103,21 @@ pub(super) fn role(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
 }
 
 /// A write is answered only when its copies are made, so there is nothing to wait for. Tells how many there are.
-pub(super) fn wait(session: &mut RedisSession, words: &[&[u8]]) -> Result<Resp, Resp> {
-    number(words[1])?;
-    match number(words[2]) {
-        Err(_) => Err(Resp::fixed_error("ERR timeout is not an integer or out of range")),
-        Ok(..0) => Err(Resp::fixed_error("ERR timeout is negative")),
+pub(super) fn wait(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+    integer_arg(args[1])?;
+    match integer_arg(args[2]) {
+        Err(_) => Err(Resp::static_error("ERR timeout is not an integer or out of range")),
+        Ok(..0) => Err(Resp::static_error("ERR timeout is negative")),
         Ok(_) => {
-            let parts = &session.door.parts;
-            Ok(Resp::count(parts.addresses.others().len().min(parts.copies.saturating_sub(1))))
+            let context = &session.service.context;
+            Ok(Resp::count(
+                context.addresses.peers().len().min(context.replication_factor.saturating_sub(1)),
+            ))
         }
     }
 }
 
 /// Clients needn't know where a key lies, so the nodes aren't a Redis Cluster to them.
 pub(super) fn cluster(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
-    Err(Resp::fixed_error("ERR This instance has cluster support disabled"))
+    Err(Resp::static_error("ERR This instance has cluster support disabled"))
 }

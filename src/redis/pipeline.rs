@@ -4,64 +4,70 @@
 use std::collections::VecDeque;
 
 use super::resp::Resp;
-use super::values::{AnswerShape, outcome_of_read};
+use super::values::{ReplyKind, outcome_of_read};
 use crate::bus::Bus;
 use crate::protocol::ids::Slot;
 use crate::protocol::value::{Condition, StepOutcome, ValueEdit, ValueState, ValueStep};
-use crate::store::{Store, StoreResult};
+use crate::store::{Store, StoreFuture};
 
 /// The commands in a connection's first run. The number doubles while the answers are short.
-const RUN_LEN_MIN: usize = 16;
+const BATCH_LEN_MIN: usize = 16;
 /// Up to so many.
-const RUN_LEN_MAX: usize = 128;
+const BATCH_LEN_MAX: usize = 128;
 /// After an answer with a value of so many bytes, runs are short again: their answers all wait in memory.
-const LONG_VALUE_BYTES: usize = 64 << 10;
+const LARGE_VALUE_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct RedisPipeline {
     /// In the order of the requests.
-    underway: VecDeque<StartedCommand>,
+    in_flight: VecDeque<InFlightCommand>,
     /// What they have in common.
-    kind: RunKind,
+    kind: BatchKind,
     len_max: usize,
     /// Whether subscriptions have changed, and other nodes may not know it yet.
-    is_unsettled: bool,
+    needs_sync: bool,
 }
 
 #[derive(Debug)]
-enum StartedCommand {
-    Read(StoreResult<ValueState>, AnswerShape),
-    Write(StoreResult<StepOutcome>, AnswerShape),
+enum InFlightCommand {
+    Read(StoreFuture<ValueState>, ReplyKind),
+    Write(StoreFuture<StepOutcome>, ReplyKind),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum RunKind {
+enum BatchKind {
     Reads,
     Writes {
         /// The slot of all of them, if they have the same.
         slot: Option<Slot>,
         /// Whether all of them are `SET`s without a condition.
-        plain: bool,
+        only_plain_sets: bool,
     },
 }
 
-impl RunKind {
-    fn of(step: &ValueStep, store: &Store) -> Self {
+impl BatchKind {
+    fn of_step(step: &ValueStep, store: &Store) -> Self {
         if !step.writes() {
             return Self::Reads;
         }
         let is_set = matches!(step.edit, ValueEdit::Set(..));
-        let plain = is_set && step.when == Condition::Always && !step.tells;
-        Self::Writes { slot: Some(store.slot(&step.key)), plain }
+        let only_plain_sets =
+            is_set && step.condition == Condition::Always && !step.return_previous;
+        Self::Writes { slot: Some(store.slot(&step.key)), only_plain_sets }
     }
 
     /// The kind of a run of both, if there can be one.
-    fn with(self, next: Self) -> Option<Self> {
+    fn merge(self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Reads, Self::Reads) => Some(self),
-            (Self::Writes { slot, plain }, Self::Writes { slot: other, plain: also }) => {
-                let (slot, plain) = (slot.filter(|_| slot == other), plain && also);
-                (plain || slot.is_some()).then_some(Self::Writes { slot, plain })
+            (
+                Self::Writes { slot, only_plain_sets },
+                Self::Writes { slot: next_slot, only_plain_sets: next_is_plain_set },
+            ) => {
+                let (slot, only_plain_sets) =
+                    (slot.filter(|_| slot == next_slot), only_plain_sets && next_is_plain_set);
+                (only_plain_sets || slot.is_some())
+                    .then_some(Self::Writes { slot, only_plain_sets })
             }
             _ => None,
         }
@@ -70,63 +76,73 @@ impl RunKind {
 
 impl Default for RedisPipeline {
     fn default() -> Self {
-        let underway = VecDeque::new();
-        Self { underway, kind: RunKind::Reads, len_max: RUN_LEN_MIN, is_unsettled: false }
+        let in_flight = VecDeque::new();
+        Self { in_flight, kind: BatchKind::Reads, len_max: BATCH_LEN_MIN, needs_sync: false }
     }
 }
 
 impl RedisPipeline {
     /// Whether all earlier commands are done.
     pub(super) fn is_idle(&self) -> bool {
-        self.underway.is_empty() && !self.is_unsettled
+        self.in_flight.is_empty() && !self.needs_sync
     }
 
     /// Starts a command of one step, unless it must wait for the end of the run. Returns whether it has.
-    pub(super) fn start(&mut self, store: &Store, step: ValueStep, shape: AnswerShape) -> bool {
-        if self.underway.len() >= self.len_max {
-            self.len_max = RUN_LEN_MAX.min(2 * self.len_max);
+    pub(super) fn try_start(
+        &mut self,
+        store: &Store,
+        step: ValueStep,
+        reply_kind: ReplyKind,
+    ) -> bool {
+        if self.in_flight.len() >= self.len_max {
+            self.len_max = BATCH_LEN_MAX.min(2 * self.len_max);
             return false;
         }
-        let own = RunKind::of(&step, store);
-        let kind = if self.underway.is_empty() { Some(own) } else { self.kind.with(own) };
-        let Some(kind) = kind.filter(|_| !self.is_unsettled) else { return false };
+        let step_kind = BatchKind::of_step(&step, store);
+        let kind =
+            if self.in_flight.is_empty() { Some(step_kind) } else { self.kind.merge(step_kind) };
+        let Some(kind) = kind.filter(|_| !self.needs_sync) else { return false };
         self.kind = kind;
-        let before = match self.underway.back() {
-            Some(StartedCommand::Read(read, _)) => Some(read),
+        let previous_read = match self.in_flight.back() {
+            Some(InFlightCommand::Read(read, _)) => Some(read),
             _ => None,
         };
         let started = match kind {
-            RunKind::Reads => StartedCommand::Read(store.read_behind(before, step.key), shape),
-            RunKind::Writes { .. } => StartedCommand::Write(store.step(step), shape),
+            BatchKind::Reads => {
+                InFlightCommand::Read(store.read_after(previous_read, step.key), reply_kind)
+            }
+            BatchKind::Writes { .. } => InFlightCommand::Write(store.run_step(step), reply_kind),
         };
-        self.underway.push_back(started);
+        self.in_flight.push_back(started);
         true
     }
 
     /// Lets subscriptions change, unless commands on values are under way. Returns whether they may.
-    pub(super) fn start_subscribing(&mut self) -> bool {
-        self.is_unsettled |= self.underway.is_empty();
-        self.is_unsettled
+    pub(super) fn try_start_subscription_change(&mut self) -> bool {
+        self.needs_sync |= self.in_flight.is_empty();
+        self.needs_sync
     }
 
     /// Waits until all nodes know the subscriptions. Their confirmations may go out only after that.
-    pub(super) async fn settle(&mut self, bus: &Bus) {
-        if std::mem::take(&mut self.is_unsettled) {
-            Box::pin(bus.settle()).await;
+    pub(super) async fn sync_subscriptions(&mut self, bus: &Bus) {
+        if std::mem::take(&mut self.needs_sync) {
+            Box::pin(bus.sync()).await;
         }
     }
 
     /// The answer to the first command that is under way.
-    pub(super) async fn next_answer(&mut self) -> Option<Resp> {
-        let (outcome, shape) = match self.underway.pop_front()? {
-            StartedCommand::Read(read, shape) => (read.await.map(outcome_of_read), shape),
-            StartedCommand::Write(step, shape) => (step.await, shape),
+    pub(super) async fn next_reply(&mut self) -> Option<Resp> {
+        let (outcome, reply_kind) = match self.in_flight.pop_front()? {
+            InFlightCommand::Read(read, reply_kind) => {
+                (read.await.map(outcome_of_read), reply_kind)
+            }
+            InFlightCommand::Write(step, reply_kind) => (step.await, reply_kind),
         };
         Some(outcome.map_or_else(Resp::from, |outcome| {
-            if outcome.before.as_ref().is_some_and(|it| it.bytes.len() > LONG_VALUE_BYTES) {
-                self.len_max = RUN_LEN_MIN;
+            if outcome.previous.as_ref().is_some_and(|it| it.bytes.len() > LARGE_VALUE_BYTES) {
+                self.len_max = BATCH_LEN_MIN;
             }
-            shape.answer(std::iter::once(outcome))
+            reply_kind.build(std::iter::once(outcome))
         }))
     }
 }

@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use crate::ports::{PortRow, PortSeat};
+use crate::ports::{ConnectionEntry, ConnectionInfo};
 use crate::tasks::lock;
 
 /// Unknown commands that get a label and a line in the log of their own.
@@ -18,11 +18,11 @@ const NAMES_MAX: usize = 64;
 /// The longest of their names.
 const NAME_BYTES_MAX: usize = 32;
 /// The label of all others.
-const OTHER: &str = "other";
+const OTHER_LABEL: &str = "other";
 /// In the long run, a client is refused at most once in this time.
 const REFUSAL_INTERVAL: Duration = Duration::from_millis(10);
 /// So many refusals may follow each other without a pause.
-const REFUSALS_AT_ONCE: u32 = 200;
+const REFUSAL_BURST: u32 = 200;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct UnknownCommandLabel {
@@ -45,14 +45,14 @@ impl UnknownCommands {
     }
 
     /// Counts a command, and logs it if it is the first of its name.
-    pub(super) fn note(&self, name: &str, seat: &PortSeat) {
-        let is_word = (1..=NAME_BYTES_MAX).contains(&name.len())
+    pub(super) fn record(&self, name: &str, entry: &ConnectionEntry) {
+        let is_valid_label = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"|_-.".contains(&byte));
         let mut logged = lock(&self.logged);
-        let has_label = is_word && (logged.len() < NAMES_MAX || logged.contains(name));
-        let command = if has_label { name } else { OTHER };
+        let has_label = is_valid_label && (logged.len() < NAMES_MAX || logged.contains(name));
+        let command = if has_label { name } else { OTHER_LABEL };
         if logged.insert(command.to_owned()) {
-            let PortRow { name: client, library, address, .. } = seat.row();
+            let ConnectionInfo { name: client, library, address, .. } = entry.info();
             tracing::warn!(command, client, library, address, "redis.unknown_command");
         }
         self.calls.get_or_create(&UnknownCommandLabel { command: command.to_owned() }).inc();
@@ -61,23 +61,24 @@ impl UnknownCommands {
 
 /// How often one client was refused of late.
 #[derive(Debug, Default)]
-pub(super) struct RefusalPace {
+pub(super) struct RefusalThrottle {
     /// When all its refusals would be over, if each took its interval.
-    over_at: Option<Instant>,
-    pause: Option<Duration>,
+    drained_at: Option<Instant>,
+    delay: Option<Duration>,
 }
 
-impl RefusalPace {
-    pub(super) fn count(&mut self) {
+impl RefusalThrottle {
+    pub(super) fn record(&mut self) {
         let now = Instant::now();
-        let over_at = self.over_at.map_or(now, |at| at.max(now)) + REFUSAL_INTERVAL;
-        self.over_at = Some(over_at);
-        self.pause = (over_at - now).checked_sub(REFUSAL_INTERVAL * REFUSALS_AT_ONCE);
+        let drained_at =
+            self.drained_at.map_or(now, |previous| previous.max(now)) + REFUSAL_INTERVAL;
+        self.drained_at = Some(drained_at);
+        self.delay = (drained_at - now).checked_sub(REFUSAL_INTERVAL * REFUSAL_BURST);
     }
 
     /// How long its next command must wait.
-    pub(super) fn take_pause(&mut self) -> Option<Duration> {
-        self.pause.take()
+    pub(super) fn take_delay(&mut self) -> Option<Duration> {
+        self.delay.take()
     }
 }
 
@@ -88,15 +89,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_client_that_is_refused_all_the_time_waits() {
-        let (mut pace, began) = (RefusalPace::default(), Instant::now());
-        for _ in 0..REFUSALS_AT_ONCE + 100 {
-            pace.count();
-            advance(pace.take_pause().unwrap_or_default()).await;
+    async fn only_a_client_that_is_constantly_refused_is_throttled() {
+        let (mut throttle, start) = (RefusalThrottle::default(), Instant::now());
+        for _ in 0..REFUSAL_BURST + 100 {
+            throttle.record();
+            advance(throttle.take_delay().unwrap_or_default()).await;
         }
-        assert_eq!(began.elapsed(), Duration::from_secs(1));
+        assert_eq!(start.elapsed(), Duration::from_secs(1));
         advance(Duration::from_secs(1)).await;
-        pace.count();
-        assert_eq!(pace.take_pause(), None);
+        throttle.record();
+        assert_eq!(throttle.take_delay(), None);
     }
 }

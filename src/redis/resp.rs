@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-pub use reader::{RequestReader, RespFault, RespLimits, RespRequest, Words};
+pub use reader::{Args, ProtocolError, RequestReader, RespLimits, RespRequest};
 
 /// Roughly what the mark, the length and the ends of lines add to a value.
 const FRAMING_BYTES: usize = 8;
@@ -36,7 +36,7 @@ pub enum Resp {
     /// Any bytes.
     Bulk(Bytes),
     /// A text for people.
-    Text(String),
+    Verbatim(String),
     /// Nothing, in place of bytes.
     Nil,
     /// Nothing, in place of an array.
@@ -56,12 +56,12 @@ impl Resp {
     pub const OK: Self = Self::status("OK");
 
     /// A short word.
-    pub const fn status(word: &'static str) -> Self {
-        Self::Status(Cow::Borrowed(word))
+    pub const fn status(text: &'static str) -> Self {
+        Self::Status(Cow::Borrowed(text))
     }
 
     /// An error whose text is always the same.
-    pub const fn fixed_error(text: &'static str) -> Self {
+    pub const fn static_error(text: &'static str) -> Self {
         Self::Error(Cow::Borrowed(text))
     }
 
@@ -86,14 +86,14 @@ impl Resp {
     }
 
     /// Roughly the bytes that it has on the wire.
-    pub fn bytes(&self) -> usize {
+    pub fn encoded_size(&self) -> usize {
         FRAMING_BYTES
             + match self {
                 Self::Status(text) | Self::Error(text) => text.len(),
                 Self::Bulk(bytes) => bytes.len(),
-                Self::Text(text) => text.len(),
+                Self::Verbatim(text) => text.len(),
                 Self::Array(items) | Self::Set(items) | Self::Map(items) | Self::Push(items) => {
-                    items.iter().map(Self::bytes).sum()
+                    items.iter().map(Self::encoded_size).sum()
                 }
                 Self::Integer(_) | Self::Nil | Self::NilArray => 0,
             }
@@ -101,31 +101,33 @@ impl Resp {
 
     /// Appends it as it goes over the wire.
     pub fn write(&self, version: RespVersion, out: &mut BytesMut) {
-        let three = version == RespVersion::Three;
-        let mut list = |mark: u8, count: usize, items: &[Resp]| {
-            write_header(if three { mark } else { b'*' }, count, out);
+        let is_resp3 = version == RespVersion::Three;
+        let mut write_aggregate = |type_byte: u8, count: usize, items: &[Resp]| {
+            write_header(if is_resp3 { type_byte } else { b'*' }, count, out);
             items.iter().for_each(|item| item.write(version, out));
         };
         match self {
-            Self::Array(items) => list(b'*', items.len(), items),
-            Self::Set(items) => list(b'~', items.len(), items),
-            Self::Push(items) => list(b'>', items.len(), items),
-            Self::Map(items) => list(b'%', items.len() / if three { 2 } else { 1 }, items),
-            Self::Status(word) => write_line(b'+', word, out),
+            Self::Array(items) => write_aggregate(b'*', items.len(), items),
+            Self::Set(items) => write_aggregate(b'~', items.len(), items),
+            Self::Push(items) => write_aggregate(b'>', items.len(), items),
+            Self::Map(items) => {
+                write_aggregate(b'%', items.len() / if is_resp3 { 2 } else { 1 }, items)
+            }
+            Self::Status(text) => write_line(b'+', text, out),
             Self::Error(text) => write_line(b'-', text, out),
             Self::Integer(number) => {
                 out.extend_from_slice(if *number < 0 { b":-" } else { b":" });
                 write_digits(number.unsigned_abs(), out);
             }
             Self::Bulk(bytes) => write_bulk(bytes, out),
-            Self::Text(text) if three => {
+            Self::Verbatim(text) if is_resp3 => {
                 write_header(b'=', "txt:".len() + text.len(), out);
                 for part in [b"txt:", text.as_bytes(), b"\r\n"] {
                     out.extend_from_slice(part);
                 }
             }
-            Self::Text(text) => write_bulk(text.as_bytes(), out),
-            Self::Nil | Self::NilArray if three => out.extend_from_slice(b"_\r\n"),
+            Self::Verbatim(text) => write_bulk(text.as_bytes(), out),
+            Self::Nil | Self::NilArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
             Self::Nil => out.extend_from_slice(b"$-1\r\n"),
             Self::NilArray => out.extend_from_slice(b"*-1\r\n"),
         }
@@ -146,32 +148,32 @@ fn write_bulk(bytes: &[u8], out: &mut BytesMut) {
 }
 
 /// An error may repeat words of the client, which must not end its line.
-fn write_line(mark: u8, text: &str, out: &mut BytesMut) {
-    out.put_u8(mark);
+fn write_line(type_byte: u8, text: &str, out: &mut BytesMut) {
+    out.put_u8(type_byte);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
     out.extend_from_slice(b"\r\n");
 }
 
-fn write_header(mark: u8, count: usize, out: &mut BytesMut) {
-    out.put_u8(mark);
+fn write_header(type_byte: u8, count: usize, out: &mut BytesMut) {
+    out.put_u8(type_byte);
     write_digits(count as u64, out);
 }
 
 fn write_digits(mut number: u64, out: &mut BytesMut) {
     let mut line = *b"00000000000000000000\r\n";
-    let mut at = line.len() - 2;
+    let mut start = line.len() - 2;
     loop {
-        at -= 1;
-        line[at] += (number % 10) as u8;
+        start -= 1;
+        line[start] += (number % 10) as u8;
         number /= 10;
         if number == 0 {
-            return out.extend_from_slice(&line[at..]);
+            return out.extend_from_slice(&line[start..]);
         }
     }
 }
 
 /// Reads a number as Redis does: no `+`, no space and no 0 before it.
-pub fn integer(text: &[u8]) -> Option<i64> {
+pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'0'] => return Some(0),
         [b'-', digits @ ..] => (true, digits),
@@ -180,9 +182,9 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     if matches!(digits, [] | [b'0', ..]) {
         return None;
     }
-    let below_zero = digits.iter().try_fold(0_i64, |sum, byte| {
+    let negated = digits.iter().try_fold(0_i64, |sum, byte| {
         let digit = byte.is_ascii_digit().then(|| i64::from(byte - b'0'))?;
         sum.checked_mul(10)?.checked_sub(digit)
     })?;
-    if negative { Some(below_zero) } else { below_zero.checked_neg() }
+    if negative { Some(negated) } else { negated.checked_neg() }
 }

@@ -1,21 +1,21 @@
 //! Scripts in Lua: `EVAL` and its family. A script runs at the node of its client, on values that were read with their
 //! versions. Its changes are made only if these still hold; otherwise it runs again. Its messages go out afterwards.
 //!
-//! - `texts`: the scripts that clients have sent.
+//! - `cache`: the scripts that clients have sent.
 //! - `turns`: scripts on the same key run one after the other, so that few run in vain.
-//! - `trial`: one run of a script, and the commands that it calls.
+//! - `attempt`: one run of a script, and the commands that it calls.
 //! - `sandbox` with `budget`, `pattern` and `json`: the Lua that scripts get, and its limits.
 //! - `replies`: translates between replies and values of Lua.
+mod attempt;
 mod budget;
+mod cache;
+mod contention;
+mod convert;
 mod json;
 mod pattern;
-mod replies;
 mod sandbox;
 #[cfg(test)]
 mod tests;
-mod texts;
-mod trial;
-mod turns;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,32 +25,32 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::errors::NO_MEMORY;
-use super::resp::{Resp, integer};
-use super::values::{ValueOverlay, WatchedKeys, watched_beside};
+use super::errors::OOM;
+use super::resp::{Resp, parse_integer};
+use super::values::{ValueOverlay, WatchedKeys, watched_in_same_slots};
 use crate::bus::Bus;
-use crate::memory::{Memory, MemoryPart, Meter};
+use crate::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 use crate::ports::PortRights;
 use crate::protocol::time::WallClock;
 use crate::protocol::value::{KeySpace, ValueKey};
 use crate::store::{Store, StoreError};
 use crate::tasks::lock;
+use attempt::{ScriptAttempt, ScriptCall};
 pub use budget::{SCRIPT_INSTRUCTIONS_MAX, SCRIPT_MEMORY_BYTES_MAX};
-pub use texts::SCRIPT_BYTES_MAX;
-use texts::{ScriptText, ScriptTexts};
-use trial::{ScriptCall, ScriptTrial};
-use turns::{KeyTurn, KeyTurns};
+pub use cache::SCRIPT_BYTES_MAX;
+use cache::{Script, ScriptCache};
+use contention::{KeyPermit, KeyQueues};
 
 /// Scripts that run at one time, each on a thread that serves nothing else.
 const RUNNING_MAX: usize = 2;
 /// Keys in `KEYS`.
 pub const SCRIPT_KEYS_MAX: usize = 1000;
 /// How often a script may meet keys that aren't in `KEYS`. Each time they are read, and it begins again.
-const SURPRISES_MAX: usize = 32;
+const RESTARTS_MAX: usize = 32;
 /// For this long a script is tried again: longer than a slot needs to get a new owner.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A script that holds no more bytes always runs: it may release a lock.
-const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
+const UNTRACKED_BYTES_MAX: usize = 16 << 10;
 
 /// The client that sends a script.
 #[derive(Clone, Copy)]
@@ -62,11 +62,11 @@ pub struct ScriptCaller {
 }
 
 /// What a command about scripts comes to.
-pub struct ScriptAnswer {
+pub struct ScriptOutcome {
     /// The reply to the client; `None` if the script has used a watched key that has changed, and so doesn't count.
     pub reply: Option<Resp>,
     /// The name of a command that the script has called, and that isn't served.
-    pub unknown: Option<String>,
+    pub unknown_command: Option<String>,
 }
 
 /// The scripts of a node.
@@ -74,46 +74,47 @@ pub struct ScriptAnswer {
 pub struct Scripts {
     store: Store,
     bus: Bus,
-    wall: WallClock,
-    memory: Memory,
-    texts: Mutex<ScriptTexts>,
-    turns: KeyTurns,
-    threads: Arc<Semaphore>,
+    wall_clock: WallClock,
+    memory: MemoryBudget,
+    cache: Mutex<ScriptCache>,
+    queues: KeyQueues,
+    thread_permits: Arc<Semaphore>,
 }
 
 impl Scripts {
     /// Scripts that work on `store` and publish to `bus`.
-    pub fn new(store: Store, bus: Bus, wall: WallClock, memory: Memory) -> Self {
-        let (turns, threads) = (KeyTurns::new(store.clone()), Semaphore::new(RUNNING_MAX).into());
-        Self { store, bus, wall, memory, texts: Mutex::default(), turns, threads }
+    pub fn new(store: Store, bus: Bus, wall_clock: WallClock, memory: MemoryBudget) -> Self {
+        let (queues, thread_permits) =
+            (KeyQueues::new(store.clone()), Semaphore::new(RUNNING_MAX).into());
+        Self { store, bus, wall_clock, memory, cache: Mutex::default(), queues, thread_permits }
     }
 
-    /// Answers `EVAL`, `EVALSHA`, their forms with `_RO`, and `SCRIPT`. The number of `words` was checked. Keys that the
+    /// Answers `EVAL`, `EVALSHA`, their forms with `_RO`, and `SCRIPT`. The number of `args` was checked. Keys that the
     /// script writes are taken out of `watched`.
     pub async fn run(
         &self,
-        words: &[&[u8]],
+        args: &[&[u8]],
         caller: ScriptCaller,
         watched: &mut WatchedKeys,
-    ) -> ScriptAnswer {
-        let name = words[0].to_ascii_lowercase();
-        let answer = match &name[..] {
-            b"script" => self.manage(&words[1..]).await.map(ScriptAnswer::from),
-            _ => self.evaluate(&name, &words[1..], caller, watched).await,
+    ) -> ScriptOutcome {
+        let name = args[0].to_ascii_lowercase();
+        let outcome = match &name[..] {
+            b"script" => self.script_command(&args[1..]).await.map(ScriptOutcome::from),
+            _ => self.evaluate(&name, &args[1..], caller, watched).await,
         };
-        answer.unwrap_or_else(ScriptAnswer::from)
+        outcome.unwrap_or_else(ScriptOutcome::from)
     }
 
-    async fn manage(&self, words: &[&[u8]]) -> Result<Resp, Resp> {
-        match (&words[0].to_ascii_lowercase()[..], &words[1..]) {
-            (b"load", [text]) => Ok(Resp::Bulk(self.learn(text).await?.hash.clone().into())),
+    async fn script_command(&self, args: &[&[u8]]) -> Result<Resp, Resp> {
+        match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
+            (b"load", [source]) => Ok(Resp::Bulk(self.load(source).await?.hash.clone().into())),
             (b"exists", hashes) => {
-                let mut texts = lock(&self.texts);
-                let has = |hash: &&[u8]| Resp::Integer(texts.get(hash).is_some().into());
+                let mut cache = lock(&self.cache);
+                let has = |hash: &&[u8]| Resp::Integer(cache.get(hash).is_some().into());
                 Ok(Resp::Array(hashes.iter().map(has).collect()))
             }
             (b"flush", mode) if is_flush_mode(mode) => {
-                *lock(&self.texts) = ScriptTexts::default();
+                *lock(&self.cache) = ScriptCache::default();
                 Ok(Resp::OK)
             }
             (b"flush", _) => Err(Resp::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
@@ -126,163 +127,164 @@ impl Scripts {
     async fn evaluate(
         &self,
         name: &[u8],
-        words: &[&[u8]],
+        args: &[&[u8]],
         caller: ScriptCaller,
         watched: &mut WatchedKeys,
-    ) -> Result<ScriptAnswer, Resp> {
-        let (keys, arguments) = words[2..].split_at(key_count(words[1], words.len() - 2)?);
-        let text = if name.starts_with(b"evalsha") {
-            let known = lock(&self.texts).get(words[0]);
-            known.ok_or_else(|| Resp::error("NOSCRIPT No matching script. Please use EVAL."))?
+    ) -> Result<ScriptOutcome, Resp> {
+        let (keys, argv) = args[2..].split_at(key_count(args[1], args.len() - 2)?);
+        let script = if name.starts_with(b"evalsha") {
+            let cached = lock(&self.cache).get(args[0]);
+            cached.ok_or_else(|| Resp::error("NOSCRIPT No matching script. Please use EVAL."))?
         } else {
-            self.learn(words[0]).await?
+            self.load(args[0]).await?
         };
         let key = |name: &&[u8]| ValueKey::new(KeySpace::Database(caller.database), name);
         let keys = keys.iter().map(key).collect::<Result<_, _>>().map_err(StoreError::from)?;
-        let arguments = arguments.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        let argv = argv.iter().map(|it| Bytes::copy_from_slice(it)).collect();
         let may_write = !name.ends_with(b"_ro");
-        self.carry_out(ScriptCall { text, keys, arguments, caller, may_write }.into(), watched)
-            .await
+        self.execute(ScriptCall { script, keys, argv, caller, may_write }.into(), watched).await
     }
 
     /// Keeps a script, if it is one.
-    async fn learn(&self, text: &[u8]) -> Result<Arc<ScriptText>, Resp> {
-        let text = ScriptText::new(text)?;
-        if let Some(known) = lock(&self.texts).get(text.hash.as_bytes()) {
-            return Ok(known);
+    async fn load(&self, script: &[u8]) -> Result<Arc<Script>, Resp> {
+        let script = Script::new(script)?;
+        if let Some(cached) = lock(&self.cache).get(script.hash.as_bytes()) {
+            return Ok(cached);
         }
-        let text = self.aside(move || sandbox::check(&text).map(|()| Arc::new(text))).await??;
-        lock(&self.texts).keep(text.clone());
-        Ok(text)
+        let script = self
+            .run_blocking(move || sandbox::check_syntax(&script).map(|()| Arc::new(script)))
+            .await??;
+        lock(&self.cache).insert(script.clone());
+        Ok(script)
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
         call: Arc<ScriptCall>,
         watched: &mut WatchedKeys,
-    ) -> Result<ScriptAnswer, Resp> {
-        let deadline = Instant::now() + PATIENCE;
-        let mut turn = self.turns.take(call.keys.first(), deadline).await?;
-        let done = self.until_committed(&call, watched, &mut turn, deadline).await;
-        turn.end().await;
-        let Some((trial, reply)) = done? else {
-            return Ok(ScriptAnswer { reply: None, unknown: None });
+    ) -> Result<ScriptOutcome, Resp> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut permit = self.queues.acquire(call.keys.first(), deadline).await?;
+        let result = self.run_until_committed(&call, watched, &mut permit, deadline).await;
+        permit.release().await;
+        let Some((attempt, reply)) = result? else {
+            return Ok(ScriptOutcome { reply: None, unknown_command: None });
         };
-        for message in &trial.messages {
-            self.bus.room().await;
+        for message in &attempt.messages {
+            self.bus.wait_for_capacity().await;
             self.bus.publish(message.space, &message.name, &message.payload)?;
         }
-        Ok(ScriptAnswer { reply: Some(reply), unknown: trial.unknown })
+        Ok(ScriptOutcome { reply: Some(reply), unknown_command: attempt.unknown_command })
     }
 
-    async fn until_committed(
+    async fn run_until_committed(
         &self,
         call: &Arc<ScriptCall>,
         watched: &mut WatchedKeys,
-        turn: &mut KeyTurn<'_>,
+        permit: &mut KeyPermit<'_>,
         deadline: Instant,
-    ) -> Result<Option<(ScriptTrial, Resp)>, Resp> {
+    ) -> Result<Option<(ScriptAttempt, Resp)>, Resp> {
         while Instant::now() < deadline {
             let mut values = ValueOverlay::default();
             let (loaded, is_free) =
-                tokio::join!(values.load(&self.store, &call.keys), turn.is_free());
+                tokio::join!(values.load(&self.store, &call.keys), permit.is_uncontended());
             loaded?;
             if is_free {
-                let (mut trial, reply) = self.try_on(call, values).await?;
+                let (mut attempt, reply) = self.run_attempt(call, values).await?;
                 // Watched keys in the slots that the script writes to must guard its commit.
-                let guards = watched_beside(watched, trial.values.written(), &self.store);
+                let guards = watched_in_same_slots(watched, attempt.values.written(), &self.store);
                 let guards = guards.into_iter().map(|(key, _)| key);
-                trial.values.load_versions(&self.store, guards).await?;
-                if trial.values.contradicts(watched) {
+                attempt.values.load_versions(&self.store, guards).await?;
+                if attempt.values.conflicts_with(watched) {
                     return Ok(None);
                 }
-                trial.meter = count_held(&self.memory, trial.bytes())?;
-                let values = std::mem::take(&mut trial.values);
+                attempt.memory_tracker = reserve_memory(&self.memory, attempt.size_bytes())?;
+                let values = std::mem::take(&mut attempt.values);
                 let written: Vec<_> =
                     values.written().filter(|key| watched.contains_key(key)).cloned().collect();
                 if values.commit(&self.store).await? {
                     written.iter().for_each(|key| _ = watched.remove(key));
-                    return Ok(Some((trial, reply)));
+                    return Ok(Some((attempt, reply)));
                 }
             }
-            turn.claim(deadline).await;
+            permit.acquire_lease(deadline).await;
         }
-        Err(turns::crowded())
+        Err(contention::contention_error())
     }
 
     /// Runs a script to its end, and reads the further keys that it needs.
-    async fn try_on(
+    async fn run_attempt(
         &self,
         call: &Arc<ScriptCall>,
         mut values: ValueOverlay,
-    ) -> Result<(ScriptTrial, Resp), Resp> {
-        for _ in 0..=SURPRISES_MAX {
-            let _waiting = count_held(&self.memory, values.bytes())?;
-            let mut trial =
-                ScriptTrial::new(call.clone(), values.clone(), self.bus.clone(), self.wall);
-            let (trial, reply) = self
-                .aside(move || {
-                    let reply = sandbox::run(&mut trial);
-                    (trial, reply)
+    ) -> Result<(ScriptAttempt, Resp), Resp> {
+        for _ in 0..=RESTARTS_MAX {
+            let _memory = reserve_memory(&self.memory, values.size_bytes())?;
+            let mut attempt =
+                ScriptAttempt::new(call.clone(), values.clone(), self.bus.clone(), self.wall_clock);
+            let (attempt, reply) = self
+                .run_blocking(move || {
+                    let reply = sandbox::run(&mut attempt);
+                    (attempt, reply)
                 })
                 .await?;
-            if trial.lacking.is_empty() {
-                return Ok((trial, reply?));
+            if attempt.missing_keys.is_empty() {
+                return Ok((attempt, reply?));
             }
-            values.load(&self.store, &trial.lacking).await?;
+            values.load(&self.store, &attempt.missing_keys).await?;
         }
         Err(Resp::error(format!(
-            "ERR the script uses more than {SURPRISES_MAX} keys that aren't in KEYS; name them there"
+            "ERR the script uses more than {RESTARTS_MAX} keys that aren't in KEYS; name them there"
         )))
     }
 
     /// Does work with Lua on another thread, so that it holds up no client and no core.
-    async fn aside<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Resp> {
-        let thread = self.threads.clone().acquire_owned().await;
-        let done = spawn_blocking(move || {
-            let _held = thread;
+        let permit = self.thread_permits.clone().acquire_owned().await;
+        let task = spawn_blocking(move || {
+            let _permit = permit;
             work()
         });
-        done.await.map_err(|_| Resp::error("ERR the node couldn't run the script; see its log"))
+        task.await.map_err(|_| Resp::error("ERR the node couldn't run the script; see its log"))
     }
 }
 
-impl From<Resp> for ScriptAnswer {
+impl From<Resp> for ScriptOutcome {
     fn from(reply: Resp) -> Self {
-        Self { reply: Some(reply), unknown: None }
+        Self { reply: Some(reply), unknown_command: None }
     }
 }
 
 /// Counts bytes that a script holds while it waits. It is refused only if others have used up the room, so that a script
 /// can work on the longest value on a small node, too.
-fn count_held(memory: &Memory, bytes: usize) -> Result<Option<Meter>, Resp> {
-    if bytes <= UNCOUNTED_BYTES_MAX {
+fn reserve_memory(memory: &MemoryBudget, bytes: usize) -> Result<Option<MemoryTracker>, Resp> {
+    if bytes <= UNTRACKED_BYTES_MAX {
         return Ok(None);
     }
-    let mut meter = memory.meter(MemoryPart::Messages);
-    if !meter.try_add(UNCOUNTED_BYTES_MAX) {
-        return Err(NO_MEMORY);
+    let mut memory_tracker = memory.tracker(MemoryCategory::Messages);
+    if !memory_tracker.try_add(UNTRACKED_BYTES_MAX) {
+        return Err(OOM);
     }
-    meter.add(bytes - UNCOUNTED_BYTES_MAX);
-    Ok(Some(meter))
+    memory_tracker.add(bytes - UNTRACKED_BYTES_MAX);
+    Ok(Some(memory_tracker))
 }
 
-fn is_flush_mode(words: &[&[u8]]) -> bool {
+fn is_flush_mode(args: &[&[u8]]) -> bool {
     let is_mode =
         |it: &&[u8]| it.eq_ignore_ascii_case(b"sync") || it.eq_ignore_ascii_case(b"async");
-    words.len() <= 1 && words.iter().all(is_mode)
+    args.len() <= 1 && args.iter().all(is_mode)
 }
 
-/// Reads how many of the `following` words are keys.
-fn key_count(word: &[u8], following: usize) -> Result<usize, Resp> {
-    let count =
-        integer(word).ok_or_else(|| Resp::error("ERR value is not an integer or out of range"))?;
+/// Reads how many of the `remaining_args` words are keys.
+fn key_count(arg: &[u8], remaining_args: usize) -> Result<usize, Resp> {
+    let count = parse_integer(arg)
+        .ok_or_else(|| Resp::error("ERR value is not an integer or out of range"))?;
     match usize::try_from(count) {
         Err(_) => Err(Resp::error("ERR Number of keys can't be negative")),
-        Ok(count) if count > following => {
+        Ok(count) if count > remaining_args => {
             Err(Resp::error("ERR Number of keys can't be greater than number of args"))
         }
         Ok(count) if count > SCRIPT_KEYS_MAX => Err(Resp::error(format!(

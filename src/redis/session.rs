@@ -3,30 +3,30 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::RedisDoor;
+use super::RedisService;
 use super::client::ClientNames;
-use super::commands::{self, CommandKind, NoCommand, RedisCommand};
-use super::errors::NO_LOGIN;
+use super::commands::{self, CommandKind, LookupError, RedisCommand};
+use super::errors::NOAUTH;
 use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
-use super::refusals::RefusalPace;
+use super::refusals::RefusalThrottle;
 use super::resp::{Resp, RespLimits, RespVersion};
-use super::script::{ScriptAnswer, ScriptCaller};
+use super::script::{ScriptCaller, ScriptOutcome};
 use super::transaction::{self, RedisTransaction};
 use super::values::{ValueCall, ValuePlan, WatchedKeys, run_plans};
 use crate::bus::BusSpace;
-use crate::ports::{PortRights, PortSeat, WireError};
+use crate::ports::{ConnectionEntry, ConnectionError, PortRights};
 
 /// The size of a request. It has room for several of the largest values.
-const REQUEST_LIMITS: RespLimits = RespLimits { words_max: 1 << 20, bytes_max: 64 << 20 };
+const REQUEST_LIMITS: RespLimits = RespLimits { args_max: 1 << 20, bytes_max: 64 << 20 };
 /// The same before the client has logged in.
-const STRANGER_LIMITS: RespLimits = RespLimits { words_max: 16, bytes_max: 16 << 10 };
+const UNAUTHENTICATED_LIMITS: RespLimits = RespLimits { args_max: 16, bytes_max: 16 << 10 };
 
 /// See the module.
 #[derive(Debug)]
 pub struct RedisSession {
-    pub(super) door: Arc<RedisDoor>,
-    pub(super) seat: PortSeat,
+    pub(super) service: Arc<RedisService>,
+    pub(super) entry: ConnectionEntry,
     pub(super) version: RespVersion,
     pub(super) database: u8,
     /// `None` until the client has logged in.
@@ -35,166 +35,192 @@ pub struct RedisSession {
     pub(super) pipeline: RedisPipeline,
     pub(super) transaction: RedisTransaction,
     pub(super) subscriptions: RedisSubscriptions,
-    pub(super) pace: RefusalPace,
+    pub(super) throttle: RefusalThrottle,
     pub(super) has_quit: bool,
     /// Commands that the seat wasn't told of yet.
-    unreported: u64,
+    unreported_commands: u64,
 }
 
 /// What has become of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum RequestFate {
+pub(super) enum RequestOutcome {
     /// It is answered, or under way.
-    Taken,
+    Accepted,
     /// It must come again when the earlier ones are done.
-    AfterRun,
+    WaitForBatch,
     /// It must come again when the bus has room.
-    AfterRoom,
+    WaitForBus,
 }
 
 /// Why a request doesn't run.
-enum CommandBar {
-    NoCommand(NoCommand),
-    NoLogin,
-    NoRight(&'static RedisCommand),
+enum Rejection {
+    Lookup(LookupError),
+    NoAuth,
+    NoPermission(&'static RedisCommand),
     /// In RESP2, a subscriber couldn't tell the answer from a message.
-    Subscribed(&'static RedisCommand),
+    SubscriberMode(&'static RedisCommand),
 }
 
 impl RedisSession {
-    pub(super) fn new(door: Arc<RedisDoor>, seat: PortSeat) -> Self {
+    pub(super) fn new(service: Arc<RedisService>, entry: ConnectionEntry) -> Self {
         Self {
             version: RespVersion::Two,
             database: 0,
-            rights: (!seat.needs_password()).then_some(PortRights::ALL),
+            rights: (!entry.needs_password()).then_some(PortRights::ALL),
             names: ClientNames::default(),
             pipeline: RedisPipeline::default(),
             transaction: RedisTransaction::default(),
             subscriptions: RedisSubscriptions::default(),
-            pace: RefusalPace::default(),
+            throttle: RefusalThrottle::default(),
             has_quit: false,
-            unreported: 0,
-            door,
-            seat,
+            unreported_commands: 0,
+            service,
+            entry,
         }
     }
 
     pub(super) fn limits(&self) -> RespLimits {
-        if self.rights.is_some() { REQUEST_LIMITS } else { STRANGER_LIMITS }
+        if self.rights.is_some() { REQUEST_LIMITS } else { UNAUTHENTICATED_LIMITS }
     }
 
     pub(super) fn report_commands(&mut self) {
-        if self.unreported > 0 {
-            self.seat.count_commands(std::mem::take(&mut self.unreported));
+        if self.unreported_commands > 0 {
+            self.entry.count_commands(std::mem::take(&mut self.unreported_commands));
         }
     }
 
     /// Whether it is a subscriber that speaks RESP2.
-    pub(super) fn only_listens(&self) -> bool {
+    pub(super) fn is_in_subscriber_mode(&self) -> bool {
         self.version == RespVersion::Two && self.subscriptions.subscriber().is_some()
     }
 
     /// Takes a request, and appends its answer to `out` unless that comes out of the pipeline.
-    pub(super) async fn take(
+    pub(super) async fn handle_request(
         &mut self,
-        words: &[&[u8]],
+        args: &[&[u8]],
         out: &mut BytesMut,
-    ) -> Result<RequestFate, WireError> {
-        let command = match self.admit(words) {
+    ) -> Result<RequestOutcome, ConnectionError> {
+        let command = match self.check_request(args) {
             Ok(command) => command,
-            Err(_) if !self.pipeline.is_idle() => return Ok(RequestFate::AfterRun),
-            Err(bar) => {
-                self.refuse(bar, words)?.write(self.version, out);
-                return Ok(RequestFate::Taken);
+            Err(_) if !self.pipeline.is_idle() => return Ok(RequestOutcome::WaitForBatch),
+            Err(rejection) => {
+                self.reject(rejection, args)?.write(self.version, out);
+                return Ok(RequestOutcome::Accepted);
             }
         };
-        let fate = self.run(command, words, out).await;
-        if fate == RequestFate::Taken {
-            self.unreported += 1;
-            self.door.counts.count(command);
+        let outcome = self.dispatch(command, args, out).await;
+        if outcome == RequestOutcome::Accepted {
+            self.unreported_commands += 1;
+            self.service.command_counts.increment(command);
         }
-        Ok(fate)
+        Ok(outcome)
     }
 
-    fn admit(&self, words: &[&[u8]]) -> Result<&'static RedisCommand, CommandBar> {
-        let command = commands::find(words).map_err(CommandBar::NoCommand)?;
+    fn check_request(&self, args: &[&[u8]]) -> Result<&'static RedisCommand, Rejection> {
+        let command = commands::lookup(args).map_err(Rejection::Lookup)?;
         match (self.rights, command.kind) {
-            (None, CommandKind::Greeting(_)) => Ok(command),
-            (None, _) => Err(CommandBar::NoLogin),
-            (Some(rights), _) if !command.allows(rights) => Err(CommandBar::NoRight(command)),
+            (None, CommandKind::NoAuth(_)) => Ok(command),
+            (None, _) => Err(Rejection::NoAuth),
+            (Some(rights), _) if !command.is_allowed(rights) => {
+                Err(Rejection::NoPermission(command))
+            }
             (_, CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_)) => Ok(command),
-            _ if self.only_listens() && !matches!(command.name, "ping" | "quit" | "reset") => {
-                Err(CommandBar::Subscribed(command))
+            _ if self.is_in_subscriber_mode()
+                && !matches!(command.name, "ping" | "quit" | "reset") =>
+            {
+                Err(Rejection::SubscriberMode(command))
             }
             _ => Ok(command),
         }
     }
 
-    async fn run(
+    async fn dispatch(
         &mut self,
         command: &'static RedisCommand,
-        words: &[&[u8]],
+        args: &[&[u8]],
         out: &mut BytesMut,
-    ) -> RequestFate {
-        let (parts, is_idle) = (&self.door.parts, self.pipeline.is_idle());
-        let taken_if = |taken| if taken { RequestFate::Taken } else { RequestFate::AfterRun };
-        let answer = match command.kind {
-            _ if self.transaction.queues(command) => {
-                self.transaction.queue(command, words, &parts.memory)
-            }
-            CommandKind::Read(plan) | CommandKind::Write(plan) => match plan(&self.call(words)) {
-                Ok(ValuePlan::Steps(mut steps, shape)) if steps.len() == 1 => {
-                    return taken_if(self.pipeline.start(&parts.store, steps.remove(0), shape));
-                }
-                _ if !is_idle => return RequestFate::AfterRun,
-                Ok(plan) => Box::pin(self.run_plan(plan)).await,
-                Err(error) => error,
-            },
-            CommandKind::Subscribe(family) if self.pipeline.start_subscribing() => {
-                self.subscriptions.begin(&parts.bus, family, &words[1..], self.version, out);
-                return RequestFate::Taken;
-            }
-            CommandKind::Unsubscribe(family) if self.pipeline.start_subscribing() => {
-                self.subscriptions.end(family, &words[1..], self.version, out);
-                return RequestFate::Taken;
-            }
-            _ if !is_idle => return RequestFate::AfterRun,
-            CommandKind::Publish(_) if !parts.bus.has_room() => return RequestFate::AfterRoom,
-            CommandKind::Publish(space) => self.publish(space, words),
-            CommandKind::Transaction(verb) => Box::pin(transaction::obey(self, verb, words)).await,
-            _ => Box::pin(self.answer(command, words)).await,
+    ) -> RequestOutcome {
+        let (context, is_idle) = (&self.service.context, self.pipeline.is_idle());
+        let accepted_if = |is_accepted| {
+            if is_accepted { RequestOutcome::Accepted } else { RequestOutcome::WaitForBatch }
         };
-        answer.write(self.version, out);
-        RequestFate::Taken
+        let reply = match command.kind {
+            _ if self.transaction.should_queue(command) => {
+                self.transaction.queue(command, args, &context.memory)
+            }
+            CommandKind::Read(plan) | CommandKind::Write(plan) => {
+                match plan(&self.value_call(args)) {
+                    Ok(ValuePlan::Steps(mut steps, reply_kind)) if steps.len() == 1 => {
+                        return accepted_if(self.pipeline.try_start(
+                            &context.store,
+                            steps.remove(0),
+                            reply_kind,
+                        ));
+                    }
+                    _ if !is_idle => return RequestOutcome::WaitForBatch,
+                    Ok(plan) => Box::pin(self.run_plan(plan)).await,
+                    Err(error) => error,
+                }
+            }
+            CommandKind::Subscribe(pubsub_type)
+                if self.pipeline.try_start_subscription_change() =>
+            {
+                self.subscriptions.subscribe(
+                    &context.bus,
+                    pubsub_type,
+                    &args[1..],
+                    self.version,
+                    out,
+                );
+                return RequestOutcome::Accepted;
+            }
+            CommandKind::Unsubscribe(pubsub_type)
+                if self.pipeline.try_start_subscription_change() =>
+            {
+                self.subscriptions.unsubscribe(pubsub_type, &args[1..], self.version, out);
+                return RequestOutcome::Accepted;
+            }
+            _ if !is_idle => return RequestOutcome::WaitForBatch,
+            CommandKind::Publish(_) if !context.bus.has_capacity() => {
+                return RequestOutcome::WaitForBus;
+            }
+            CommandKind::Publish(space) => self.publish(space, args),
+            CommandKind::Transaction(transaction_command) => {
+                Box::pin(transaction::execute(self, transaction_command, args)).await
+            }
+            _ => Box::pin(self.execute(command, args)).await,
+        };
+        reply.write(self.version, out);
+        RequestOutcome::Accepted
     }
 
     /// Runs a command that has no plan and one answer, in a transaction or outside of one.
-    pub(super) async fn answer(&mut self, command: &RedisCommand, words: &[&[u8]]) -> Resp {
-        let answer = match command.kind {
-            CommandKind::Local(answer) | CommandKind::Greeting(answer) => answer(self, words),
-            CommandKind::Survey(survey) => {
-                survey.answer(&self.door.parts, self.database, words).await
+    pub(super) async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
+        let reply = match command.kind {
+            CommandKind::Local(reply) | CommandKind::NoAuth(reply) => reply(self, args),
+            CommandKind::ClusterWide(cluster_command) => {
+                cluster_command.execute(&self.service.context, self.database, args).await
             }
             CommandKind::Publish(space) => {
-                self.door.parts.bus.room().await;
-                Ok(self.publish(space, words))
+                self.service.context.bus.wait_for_capacity().await;
+                Ok(self.publish(space, args))
             }
             CommandKind::Script => {
-                Ok(self.run_script(words, &mut WatchedKeys::new()).await.unwrap_or(Resp::Nil))
+                Ok(self.run_script(args, &mut WatchedKeys::new()).await.unwrap_or(Resp::Nil))
             }
-            _ => Err(transaction::NOT_INSIDE),
+            _ => Err(transaction::NOT_ALLOWED_IN_MULTI),
         };
-        answer.unwrap_or_else(|error| error)
+        reply.unwrap_or_else(|error| error)
     }
 
-    pub(super) fn call<'a>(&self, words: &'a [&'a [u8]]) -> ValueCall<'a> {
-        let now_ms = (self.door.parts.wall)().as_millis().try_into().unwrap_or(i64::MAX);
-        ValueCall { words, database: self.database, now_ms }
+    pub(super) fn value_call<'a>(&self, args: &'a [&'a [u8]]) -> ValueCall<'a> {
+        let now_ms = (self.service.context.wall_clock)().as_millis().try_into().unwrap_or(i64::MAX);
+        ValueCall { args, database: self.database, now_ms }
     }
 
     async fn run_plan(&self, plan: ValuePlan) -> Resp {
-        match run_plans(&self.door.parts.store, &[plan], &[]).await {
-            Ok(ran) => ran.and_then(|mut ran| ran.answers.pop()).unwrap_or(Resp::Nil),
+        match run_plans(&self.service.context.store, &[plan], &[]).await {
+            Ok(result) => result.and_then(|mut result| result.replies.pop()).unwrap_or(Resp::Nil),
             Err(error) => error,
         }
     }
@@ -202,48 +228,51 @@ impl RedisSession {
     /// The reply; `None` if the script has used a watched key that has changed.
     pub(super) async fn run_script(
         &mut self,
-        words: &[&[u8]],
+        args: &[&[u8]],
         watched: &mut WatchedKeys,
     ) -> Option<Resp> {
-        let Some(rights) = self.rights else { return Some(NO_LOGIN) };
+        let Some(rights) = self.rights else { return Some(NOAUTH) };
         let caller = ScriptCaller { database: self.database, rights };
-        let ScriptAnswer { reply, unknown } = self.door.scripts.run(words, caller, watched).await;
+        let ScriptOutcome { reply, unknown_command: unknown } =
+            self.service.scripts.run(args, caller, watched).await;
         if let Some(name) = unknown {
-            self.note_unknown(&name);
+            self.record_unknown_command(&name);
         }
         reply
     }
 
-    fn publish(&self, space: BusSpace, words: &[&[u8]]) -> Resp {
-        self.door.parts.bus.publish(space, words[1], words[2]).map_or_else(Resp::from, Resp::count)
+    fn publish(&self, space: BusSpace, args: &[&[u8]]) -> Resp {
+        self.service
+            .context
+            .bus
+            .publish(space, args[1], args[2])
+            .map_or_else(Resp::from, Resp::count)
     }
 
-    fn refuse(&mut self, bar: CommandBar, words: &[&[u8]]) -> Result<Resp, WireError> {
-        self.transaction.spoil();
-        Ok(match bar {
+    fn reject(&mut self, rejection: Rejection, args: &[&[u8]]) -> Result<Resp, ConnectionError> {
+        self.transaction.abort();
+        Ok(match rejection {
             // A web page can have a browser send this to a port on loopback, with commands in the body.
-            CommandBar::NoCommand(NoCommand::Unknown(name))
-                if name == "post" || name == "host:" =>
-            {
+            Rejection::Lookup(LookupError::Unknown(name)) if name == "post" || name == "host:" => {
                 let detail = "it speaks HTTP, and this port is for clients of Redis".to_owned();
-                return Err(WireError::Refused { reason: "http", detail });
+                return Err(ConnectionError::Refused { reason: "http", detail });
             }
-            CommandBar::NoCommand(fault) => match &fault {
-                NoCommand::Arity(command) if command.name == "exec" => {
+            Rejection::Lookup(error) => match &error {
+                LookupError::WrongArity(command) if command.name == "exec" => {
                     self.transaction.abort_for_arity()
                 }
-                NoCommand::Arity(_) => fault.reply(words),
-                NoCommand::Unknown(name) => {
-                    self.note_unknown(name);
-                    fault.reply(words)
+                LookupError::WrongArity(_) => error.to_reply(args),
+                LookupError::Unknown(name) => {
+                    self.record_unknown_command(name);
+                    error.to_reply(args)
                 }
             },
-            CommandBar::NoLogin => self.refusal("no_login", NO_LOGIN),
-            CommandBar::NoRight(RedisCommand { name, .. }) => {
+            Rejection::NoAuth => self.count_rejection("no_login", NOAUTH),
+            Rejection::NoPermission(RedisCommand { name, .. }) => {
                 let text = format!("NOPERM this API key has no right to run the '{name}' command");
-                self.refusal("no_right", Resp::error(text))
+                self.count_rejection("no_right", Resp::error(text))
             }
-            CommandBar::Subscribed(RedisCommand { name, .. }) => Resp::error(format!(
+            Rejection::SubscriberMode(RedisCommand { name, .. }) => Resp::error(format!(
                 "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
                  are allowed in this context"
             )),
@@ -251,34 +280,33 @@ impl RedisSession {
     }
 
     /// Answers a request that the reader has skipped.
-    pub(super) fn refuse_large(&mut self, out: &mut BytesMut) -> RequestFate {
+    pub(super) fn reject_oversized(&mut self, out: &mut BytesMut) -> RequestOutcome {
         if !self.pipeline.is_idle() {
-            return RequestFate::AfterRun;
+            return RequestOutcome::WaitForBatch;
         }
-        self.transaction.spoil();
-        let RespLimits { words_max, bytes_max } = REQUEST_LIMITS;
-        let text =
-            format!("ERR a request may have at most {words_max} words and {bytes_max} bytes");
+        self.transaction.abort();
+        let RespLimits { args_max, bytes_max } = REQUEST_LIMITS;
+        let text = format!("ERR a request may have at most {args_max} words and {bytes_max} bytes");
         let error = match self.rights {
-            Some(_) => self.refusal("too_large", Resp::error(text)),
-            None => self.refusal("no_login", NO_LOGIN),
+            Some(_) => self.count_rejection("too_large", Resp::error(text)),
+            None => self.count_rejection("no_login", NOAUTH),
         };
         error.write(self.version, out);
-        RequestFate::Taken
+        RequestOutcome::Accepted
     }
 
-    fn refusal(&mut self, reason: &'static str, error: Resp) -> Resp {
-        self.seat.count_refusal(reason);
-        self.pace.count();
+    fn count_rejection(&mut self, reason: &'static str, error: Resp) -> Resp {
+        self.entry.count_refusal(reason);
+        self.throttle.record();
         error
     }
 
-    fn note_unknown(&mut self, name: &str) {
-        self.seat.count_refusal("unknown_command");
-        self.pace.count();
+    fn record_unknown_command(&mut self, name: &str) {
+        self.entry.count_refusal("unknown_command");
+        self.throttle.record();
         // Strangers neither fill the log nor use up the labels.
         if self.rights.is_some() {
-            self.door.unknown.note(name, &self.seat);
+            self.service.unknown_commands.record(name, &self.entry);
         }
     }
 }

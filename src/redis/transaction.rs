@@ -1,26 +1,26 @@
 //! `MULTI`, `EXEC` and `WATCH`: keeps the commands and the watched keys of a transaction. `exec` runs it.
 mod exec;
 
+use super::cluster_wide::ClusterWideCommand;
 use super::commands::{CommandKind, RedisCommand};
-use super::errors::NO_MEMORY;
-use super::resp::{Resp, Words};
+use super::errors::OOM;
+use super::resp::{Args, Resp};
 use super::session::RedisSession;
-use super::surveys::RedisSurvey;
 use super::values::{WatchedKeys, read_keys};
-use crate::memory::{Memory, MemoryPart, Meter};
+use crate::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 use crate::protocol::value::{KeySpace, ValueKey};
 
 /// Bytes of the commands in one transaction, and of the keys that one connection watches.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+const STATE_BYTES_MAX: usize = 64 << 20;
 /// Bytes counted for each of their words, beside its length.
-const WORD_BYTES: usize = 64;
+const ARG_OVERHEAD_BYTES: usize = 64;
 
-pub(super) const NOT_INSIDE: Resp =
-    Resp::fixed_error("ERR Command not allowed inside a transaction");
+pub(super) const NOT_ALLOWED_IN_MULTI: Resp =
+    Resp::static_error("ERR Command not allowed inside a transaction");
 
 /// The commands that steer a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TransactionVerb {
+pub enum TransactionCommand {
     /// Begins one.
     Multi,
     /// Runs it.
@@ -36,33 +36,35 @@ pub(super) struct RedisTransaction {
     /// `None` outside of `MULTI`.
     queued: Option<Vec<QueuedCommand>>,
     /// Whether a command was refused, so that the transaction must not run.
-    is_spoiled: bool,
+    is_aborted: bool,
     watched: WatchedKeys,
     /// Counts the commands and the keys.
-    meter: Option<Meter>,
+    memory_tracker: Option<MemoryTracker>,
 }
 
 #[derive(Debug)]
 struct QueuedCommand {
     command: &'static RedisCommand,
-    words: Vec<Box<[u8]>>,
+    args: Vec<Box<[u8]>>,
 }
 
 impl QueuedCommand {
-    fn words(&self) -> Words<'_> {
-        self.words.iter().map(|word| &**word).collect()
+    fn args(&self) -> Args<'_> {
+        self.args.iter().map(|arg| &**arg).collect()
     }
 
     /// Whether it reaches values without a plan.
-    fn parts_transaction(&self) -> bool {
-        matches!(self.command.kind, CommandKind::Survey(_) | CommandKind::Script)
+    fn splits_transaction(&self) -> bool {
+        matches!(self.command.kind, CommandKind::ClusterWide(_) | CommandKind::Script)
     }
 
     /// Whether it may leave something behind that other clients notice.
-    fn acts(&self) -> bool {
+    fn has_side_effects(&self) -> bool {
         match self.command.kind {
             CommandKind::Write(_) | CommandKind::Publish(_) => true,
-            CommandKind::Survey(survey) => matches!(survey, RedisSurvey::Flush { .. }),
+            CommandKind::ClusterWide(cluster_command) => {
+                matches!(cluster_command, ClusterWideCommand::Flush { .. })
+            }
             CommandKind::Script => matches!(self.command.name, "eval" | "evalsha"),
             _ => false,
         }
@@ -71,7 +73,7 @@ impl QueuedCommand {
 
 impl RedisTransaction {
     /// Whether a command waits for `EXEC`.
-    pub(super) fn queues(&self, command: &RedisCommand) -> bool {
+    pub(super) fn should_queue(&self, command: &RedisCommand) -> bool {
         self.queued.is_some()
             && !matches!(command.kind, CommandKind::Transaction(_))
             && !matches!(command.name, "quit" | "reset")
@@ -80,88 +82,91 @@ impl RedisTransaction {
     pub(super) fn queue(
         &mut self,
         command: &'static RedisCommand,
-        words: &[&[u8]],
-        memory: &Memory,
+        args: &[&[u8]],
+        memory: &MemoryBudget,
     ) -> Resp {
         let allowed = match command.kind {
-            CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_) => Err(NOT_INSIDE),
-            _ if self.is_spoiled => return Resp::status("QUEUED"),
-            _ => self.make_room(words, memory),
+            CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_) => Err(NOT_ALLOWED_IN_MULTI),
+            _ if self.is_aborted => return Resp::status("QUEUED"),
+            _ => self.reserve_memory(args, memory),
         };
         if let Err(error) = allowed {
-            self.spoil();
+            self.abort();
             return error;
         }
-        let words = words.iter().map(|word| (*word).into()).collect();
-        self.queued.get_or_insert_default().push(QueuedCommand { command, words });
+        let args = args.iter().map(|arg| (*arg).into()).collect();
+        self.queued.get_or_insert_default().push(QueuedCommand { command, args });
         Resp::status("QUEUED")
     }
 
-    fn make_room(&mut self, words: &[&[u8]], memory: &Memory) -> Result<(), Resp> {
-        let bytes: usize = words.iter().map(|word| word.len() + WORD_BYTES).sum();
-        let meter = self.meter.get_or_insert_with(|| memory.meter(MemoryPart::Messages));
-        if meter.bytes() as usize + bytes > KEPT_BYTES_MAX {
+    fn reserve_memory(&mut self, args: &[&[u8]], memory: &MemoryBudget) -> Result<(), Resp> {
+        let bytes: usize = args.iter().map(|arg| arg.len() + ARG_OVERHEAD_BYTES).sum();
+        let memory_tracker =
+            self.memory_tracker.get_or_insert_with(|| memory.tracker(MemoryCategory::Messages));
+        if memory_tracker.bytes() as usize + bytes > STATE_BYTES_MAX {
             return Err(Resp::error(format!(
-                "ERR the commands and watched keys of a transaction may have at most {KEPT_BYTES_MAX} bytes"
+                "ERR the commands and watched keys of a transaction may have at most {STATE_BYTES_MAX} bytes"
             )));
         }
-        meter.try_add(bytes).then_some(()).ok_or(NO_MEMORY)
+        memory_tracker.try_add(bytes).then_some(()).ok_or(OOM)
     }
 
     /// Notes that a command was refused.
-    pub(super) fn spoil(&mut self) {
+    pub(super) fn abort(&mut self) {
         if self.queued.is_some() {
-            *self = Self { queued: Some(Vec::new()), is_spoiled: true, ..Self::default() };
+            *self = Self { queued: Some(Vec::new()), is_aborted: true, ..Self::default() };
         }
     }
 
     /// The answer to `EXEC` with arguments.
     pub(super) fn abort_for_arity(&mut self) -> Resp {
         *self = Self::default();
-        Resp::fixed_error(
+        Resp::static_error(
             "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
         )
     }
 }
 
-pub(super) async fn obey(
+pub(super) async fn execute(
     session: &mut RedisSession,
-    verb: TransactionVerb,
-    words: &[&[u8]],
+    command: TransactionCommand,
+    args: &[&[u8]],
 ) -> Resp {
     let transaction = &mut session.transaction;
-    let refusal = match (verb, transaction.queued.is_some()) {
-        (TransactionVerb::Multi, true) => "ERR MULTI calls can not be nested",
-        (TransactionVerb::Watch, true) => "ERR WATCH inside MULTI is not allowed",
-        (TransactionVerb::Exec, false) => "ERR EXEC without MULTI",
-        (TransactionVerb::Discard, false) => "ERR DISCARD without MULTI",
-        (TransactionVerb::Multi, false) => {
+    let message = match (command, transaction.queued.is_some()) {
+        (TransactionCommand::Multi, true) => "ERR MULTI calls can not be nested",
+        (TransactionCommand::Watch, true) => "ERR WATCH inside MULTI is not allowed",
+        (TransactionCommand::Exec, false) => "ERR EXEC without MULTI",
+        (TransactionCommand::Discard, false) => "ERR DISCARD without MULTI",
+        (TransactionCommand::Multi, false) => {
             transaction.queued = Some(Vec::new());
             return Resp::OK;
         }
-        (TransactionVerb::Discard, true) => {
+        (TransactionCommand::Discard, true) => {
             *transaction = RedisTransaction::default();
             return Resp::OK;
         }
-        (TransactionVerb::Watch, false) => {
-            let watching = watch(session, &words[1..]).await;
+        (TransactionCommand::Watch, false) => {
+            let result = watch(session, &args[1..]).await;
             // A client that has pipelined its transaction must not have it run without the guard.
-            session.transaction.is_spoiled |= watching.is_err();
-            return watching.map_or_else(|error| error, |()| Resp::OK);
+            session.transaction.is_aborted |= result.is_err();
+            return result.map_or_else(|error| error, |()| Resp::OK);
         }
-        (TransactionVerb::Exec, true) => return exec(session).await.unwrap_or_else(|error| error),
+        (TransactionCommand::Exec, true) => {
+            return exec(session).await.unwrap_or_else(|error| error);
+        }
     };
-    Resp::fixed_error(refusal)
+    Resp::static_error(message)
 }
 
 async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> {
-    let RedisSession { transaction, door, database, .. } = session;
+    let RedisSession { transaction, service, database, .. } = session;
     let keys = names.iter().map(|name| ValueKey::new(KeySpace::Database(*database), name));
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     keys.retain(|key| !transaction.watched.contains_key(key));
-    let new: Vec<_> = keys.iter().map(|key| &key.name()[..]).collect();
-    transaction.make_room(&new, &door.parts.memory)?;
-    read_keys(&door.parts.store, keys, |key, state| {
+    let new_names: Vec<_> = keys.iter().map(|key| &key.name()[..]).collect();
+    transaction.reserve_memory(&new_names, &service.context.memory)?;
+    read_keys(&service.context.store, keys, |key, state| {
         transaction.watched.entry(key).or_insert(state.version);
         Ok(())
     })
@@ -174,10 +179,10 @@ pub(super) fn unwatch(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, R
 }
 
 async fn exec(session: &mut RedisSession) -> Result<Resp, Resp> {
-    let RedisTransaction { queued, is_spoiled, watched, meter: _counted } =
+    let RedisTransaction { queued, is_aborted, watched, memory_tracker: _memory } =
         std::mem::take(&mut session.transaction);
-    if is_spoiled {
-        return Err(Resp::fixed_error(
+    if is_aborted {
+        return Err(Resp::static_error(
             "EXECABORT Transaction discarded because of previous errors.",
         ));
     }

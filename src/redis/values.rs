@@ -1,30 +1,30 @@
 //! The commands that read and change values. Each makes a [`ValuePlan`] of its arguments, without touching a value. A
 //! plan then runs at the owners of its keys, alone or with others, or on a [`ValueOverlay`] of values that were read.
 //!
-//! - `strings`, `expiry` and `moves` have the commands, and `decimal` adds for `INCRBYFLOAT`.
+//! - `strings`, `expiry` and `keyspace` have the commands, and `decimal` adds for `INCRBYFLOAT`.
 //! - `shape` makes the answer of the outcomes of steps.
 //! - `batch` runs plans together, and `commit` runs steps under guards, slot by slot.
 mod batch;
 mod commit;
 mod decimal;
 pub(super) mod expiry;
-pub(super) mod moves;
+pub(super) mod keyspace;
 mod overlay;
-mod shape;
+mod reply;
 pub(super) mod strings;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::errors::number;
+use super::errors::integer_arg;
 use super::resp::Resp;
 use crate::protocol::value::{
-    KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimit, ValueStep,
+    KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
 };
-pub(super) use batch::{PlanAnswers, run_plans};
+pub(super) use batch::{PlanReplies, run_plans};
 pub(super) use commit::{outcome_of_read, read_keys};
-pub use overlay::{ContendedTries, ValueOverlay, WatchedKeys, watched_beside};
-pub use shape::AnswerShape;
+pub use overlay::{ConflictRetry, ValueOverlay, WatchedKeys, watched_in_same_slots};
+pub use reply::ReplyKind;
 
 /// The number of databases, as in a Redis with its default settings.
 pub const DATABASES: u8 = 16;
@@ -36,7 +36,7 @@ pub type Planner = fn(&ValueCall<'_>) -> Result<ValuePlan, Resp>;
 #[derive(Clone, Copy, Debug)]
 pub struct ValueCall<'a> {
     /// Its name, then its arguments.
-    pub words: &'a [&'a [u8]],
+    pub args: &'a [&'a [u8]],
     /// The database of the connection.
     pub database: u8,
     /// Milliseconds since 1970.
@@ -44,20 +44,20 @@ pub struct ValueCall<'a> {
 }
 
 impl ValueCall<'_> {
-    fn key(&self, at: usize) -> Result<ValueKey, Resp> {
-        Ok(ValueKey::new(KeySpace::Database(self.database), self.words[at])?)
+    fn key(&self, index: usize) -> Result<ValueKey, Resp> {
+        Ok(ValueKey::new(KeySpace::Database(self.database), self.args[index])?)
     }
 
     /// A copy, so that a stored value doesn't keep the buffer in which it came.
-    fn value(&self, at: usize) -> Result<Bytes, Resp> {
-        match self.words[at].len() {
-            ..=VALUE_BYTES_MAX => Ok(Bytes::copy_from_slice(self.words[at])),
-            bytes => Err(ValueLimit::Value(bytes).into()),
+    fn value(&self, index: usize) -> Result<Bytes, Resp> {
+        match self.args[index].len() {
+            ..=VALUE_BYTES_MAX => Ok(Bytes::copy_from_slice(self.args[index])),
+            bytes => Err(ValueLimitError::Value(bytes).into()),
         }
     }
 
-    fn number(&self, at: usize) -> Result<i64, Resp> {
-        number(self.words[at])
+    fn integer(&self, index: usize) -> Result<i64, Resp> {
+        integer_arg(self.args[index])
     }
 
     /// A step on the first key.
@@ -66,33 +66,33 @@ impl ValueCall<'_> {
     }
 
     /// A step for each argument.
-    fn on_each_key(
+    fn plan_per_key(
         &self,
         step: impl Fn(ValueKey) -> ValueStep,
-        shape: AnswerShape,
+        reply_kind: ReplyKind,
     ) -> Result<ValuePlan, Resp> {
-        let steps = (1..self.words.len()).map(|at| self.key(at).map(&step));
-        Ok(ValuePlan::Steps(steps.collect::<Result<_, _>>()?, shape))
+        let steps = (1..self.args.len()).map(|index| self.key(index).map(&step));
+        Ok(ValuePlan::Steps(steps.collect::<Result<_, _>>()?, reply_kind))
     }
 }
 
 /// The database that an argument names.
-pub fn database(word: &[u8]) -> Result<u8, Resp> {
-    let database = u8::try_from(number(word)?).ok().filter(|number| *number < DATABASES);
-    database.ok_or(Resp::fixed_error("ERR DB index is out of range"))
+pub fn parse_database(arg: &[u8]) -> Result<u8, Resp> {
+    let database = u8::try_from(integer_arg(arg)?).ok().filter(|number| *number < DATABASES);
+    database.ok_or(Resp::static_error("ERR DB index is out of range"))
 }
 
 /// What a command does to values.
 pub enum ValuePlan {
     /// Steps that don't depend on each other's outcomes.
-    Steps(SmallVec<[ValueStep; 1]>, AnswerShape),
+    Steps(SmallVec<[ValueStep; 1]>, ReplyKind),
     /// What no step can express: these keys are read, and then written unless they have changed.
     Computed(Vec<ValueKey>, Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>),
 }
 
 impl ValuePlan {
-    fn step(step: ValueStep, shape: AnswerShape) -> Self {
-        Self::Steps(smallvec![step], shape)
+    fn step(step: ValueStep, reply_kind: ReplyKind) -> Self {
+        Self::Steps(smallvec![step], reply_kind)
     }
 
     fn computed(
@@ -122,7 +122,9 @@ impl ValuePlan {
             return error;
         }
         match self {
-            Self::Steps(steps, shape) => shape.answer(steps.iter().map(|step| values.run(step))),
+            Self::Steps(steps, reply_kind) => {
+                reply_kind.build(steps.iter().map(|step| values.run(step)))
+            }
             Self::Computed(_, compute) => compute(values),
         }
     }

@@ -3,34 +3,35 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::ownership::outlook::Outlook;
 use crate::ownership::serving::DEGRADED_AFTER_MS;
+use crate::ownership::state::ClusterState;
 use crate::protocol::ids::Incarnation;
-use crate::protocol::time::{GIVEN_UP_MS, Millis};
+use crate::protocol::time::{Millis, OWNER_TIMEOUT_MS};
 use crate::tasks::lock;
 
-const _: () = assert!(DEGRADED_AFTER_MS < GIVEN_UP_MS, "requests wait for a node to turn degraded");
+const _: () =
+    assert!(DEGRADED_AFTER_MS < OWNER_TIMEOUT_MS, "requests wait for a node to turn degraded");
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Outage {
     since: Mutex<Option<Millis>>,
-    is_long: AtomicBool,
+    is_prolonged: AtomicBool,
 }
 
 impl Outage {
     /// Takes the outlook of the node `me`. Call this several times a second.
-    pub fn observe(&self, me: Incarnation, outlook: &Outlook, now: Millis) {
+    pub fn observe(&self, me: Incarnation, cluster_state: &ClusterState, now: Millis) {
         // A node outside the view joins or drains, and passes its requests to the owners.
-        let is_out = !outlook.serving.allowed() && outlook.view.contains(me);
+        let is_unavailable = !cluster_state.serving.is_allowed() && cluster_state.view.contains(me);
         let mut since = lock(&self.since);
-        *since = is_out.then(|| since.unwrap_or(now));
-        let is_long = since.is_some_and(|since| now.since(since) >= GIVEN_UP_MS);
-        self.is_long.store(is_long, Ordering::Relaxed);
+        *since = is_unavailable.then(|| since.unwrap_or(now));
+        let is_prolonged = since.is_some_and(|since| now.since(since) >= OWNER_TIMEOUT_MS);
+        self.is_prolonged.store(is_prolonged, Ordering::Relaxed);
     }
 
     /// Whether the node hasn't served for longer than a request would wait.
-    pub(super) fn is_long(&self) -> bool {
-        self.is_long.load(Ordering::Relaxed)
+    pub(super) fn is_prolonged(&self) -> bool {
+        self.is_prolonged.load(Ordering::Relaxed)
     }
 }

@@ -2,57 +2,66 @@
 use futures_util::FutureExt as _;
 
 use super::*;
-use crate::delivery::core::{Core, Settings};
+use crate::delivery::state_machine::{Settings, StateMachine};
 use crate::mailbox::ShardSender;
-use crate::ownership::attendance::Sessions;
-use crate::ownership::outlook::Outlook;
 use crate::ownership::placement::Placement;
+use crate::ownership::presence::SessionTimeouts;
 use crate::ownership::serving::Serving;
+use crate::ownership::state::ClusterState;
 use crate::ownership::view::{Member, View};
 use crate::protocol::ids::{Incarnation, NodeId};
-use crate::protocol::time::GIVEN_UP_MS;
+use crate::protocol::time::OWNER_TIMEOUT_MS;
 use crate::protocol::value::{KeySpace, ValueEdit};
 
 const SLOTS: u16 = 4;
 const NOW: Millis = Millis(1_000);
 
 /// The cores of a node that owns all slots.
-fn owner() -> SharedCore {
+fn sole_owner() -> SharedStateMachine {
     let id = NodeId { name: "a".parse().expect("a name"), incarnation: Incarnation(1) };
-    let settings = Settings { slots: SLOTS, copies: 1, sessions: Sessions::default() };
-    let (mut core, live) = (Core::new(id.incarnation, settings, 1), [id.incarnation].into());
+    let settings = Settings { slots: SLOTS, copies: 1, sessions: SessionTimeouts::default() };
+    let (mut machine, live) =
+        (StateMachine::new(id.incarnation, settings, 1), [id.incarnation].into());
     let names = [(id.incarnation, id.name.clone())].into();
     let view = View::new([Member { id, weight: 1 }]);
     let placement = Arc::new(Placement::compute(&view, SLOTS));
     let (planned, serving) = (placement.clone(), Serving::Full);
-    let outlook =
-        Outlook { view, placement, planned, live, names, copies: 1, serving, ..Outlook::default() };
-    core.handle(Event::Outlook(outlook.into()), Millis(0), &mut Vec::new());
-    core.handle(Event::Tick, NOW, &mut Vec::new());
+    let cluster_state = ClusterState {
+        view,
+        placement,
+        planned,
+        live,
+        names,
+        copies: 1,
+        serving,
+        ..ClusterState::default()
+    };
+    machine.handle(Event::ClusterState(cluster_state.into()), Millis(0), &mut Vec::new());
+    machine.handle(Event::Tick, NOW, &mut Vec::new());
     // Slots get their replica sets with the first request about values.
-    let (id, channel) = (RequestId { shard: ShardId(0), number: 1 }, Channel::of_anonymous());
-    let ask = Ask::Read(Query::Values(ValueQuery::Read(deletion().key)));
-    let request = Request { id, channel, options: ChannelOptions::default(), ask };
-    core.handle(Event::Request(request), NOW, &mut Vec::new());
-    core.handle(Event::Tick, NOW, &mut Vec::new());
-    SharedCore::new(core.into())
+    let (id, channel) = (RequestId { shard: ShardId(0), number: 1 }, Channel::anonymous());
+    let kind = RequestKind::Read(Query::Values(ValueQuery::Read(deletion().key)));
+    let request = Request { id, channel, options: ChannelOptions::default(), kind };
+    machine.handle(Event::Request(request), NOW, &mut Vec::new());
+    machine.handle(Event::Tick, NOW, &mut Vec::new());
+    SharedStateMachine::new(machine.into())
 }
 
 #[test]
-fn a_read_needs_a_request_only_while_the_cores_are_busy_or_behind_another_request() {
-    let (cores, (sender, _mailbox)) = (owner(), CoreSender::channel());
-    let own = OwnValues { cores: cores.clone(), clock: || NOW };
-    let store = Store::new(sender.clone(), Some(own), Arc::default(), ShardId(0), SLOTS);
+fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pending_read() {
+    let (machine, (sender, _mailbox)) = (sole_owner(), EngineSender::channel());
+    let local = LocalReader { state_machine: machine.clone(), clock: || NOW };
+    let store = Store::new(sender.clone(), Some(local), Arc::default(), ShardId(0), SLOTS);
     let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a key");
     let first = store.read(key.clone());
-    let _second = store.read_behind(Some(&first), key.clone());
-    assert_eq!(sender.waiting(), 0);
-    let busy = lock(&cores);
+    let _second = store.read_after(Some(&first), key.clone());
+    assert_eq!(sender.queued(), 0);
+    let guard = lock(&machine);
     let third = store.read(key.clone());
-    drop(busy);
-    assert_eq!(sender.waiting(), 1);
-    let _fourth = store.read_behind(Some(&third), key);
-    assert_eq!(sender.waiting(), 2);
+    drop(guard);
+    assert_eq!(sender.queued(), 1);
+    let _fourth = store.read_after(Some(&third), key);
+    assert_eq!(sender.queued(), 2);
 }
 
 fn deletion() -> ValueStep {
@@ -60,11 +69,12 @@ fn deletion() -> ValueStep {
 }
 
 #[tokio::test]
-async fn only_a_change_can_have_an_unknown_outcome() {
-    let ((sender, _mailbox), (replies, mailbox)) = (CoreSender::channel(), ShardSender::channel());
+async fn only_a_write_can_have_an_unknown_outcome() {
+    let ((sender, _mailbox), (replies, mailbox)) =
+        (EngineSender::channel(), ShardSender::channel());
     let store = Store::new(sender, None, Arc::default(), ShardId(0), SLOTS);
-    let (read, change) = (store.read(deletion().key), store.step(deletion()));
-    let refused = store.step(deletion());
+    let (read, write) = (store.read(deletion().key), store.run_step(deletion()));
+    let refused = store.run_step(deletion());
     for (number, code) in
         (1..).zip([ErrorCode::Internal, ErrorCode::Internal, ErrorCode::NoReplica])
     {
@@ -73,24 +83,24 @@ async fn only_a_change_can_have_an_unknown_outcome() {
     drop(replies);
     store.read_replies(mailbox).await;
     assert_eq!(read.await.err(), Some(StoreError::ReadTimeout));
-    assert_eq!(change.await.err(), Some(StoreError::Unknown));
+    assert_eq!(write.await.err(), Some(StoreError::OutcomeUnknown));
     assert_eq!(refused.await.err(), Some(StoreError::NoReplica));
 }
 
 #[test]
-fn a_member_that_has_not_served_for_long_refuses_at_once() {
-    let ((sender, _mailbox), outage) = (CoreSender::channel(), Arc::<Outage>::default());
+fn a_member_fails_fast_after_a_prolonged_outage() {
+    let ((sender, _mailbox), outage) = (EngineSender::channel(), Arc::<Outage>::default());
     let store = Store::new(sender, None, outage.clone(), ShardId(0), SLOTS);
-    let serves = Outlook::clone(lock(&owner()).ownership().outlook());
-    let refuses = Outlook { serving: Serving::No, ..serves.clone() };
-    let error = |me, outlook: &Outlook, ms| {
-        outage.observe(Incarnation(me), outlook, Millis(ms));
-        store.step(deletion()).now_or_never().and_then(Result::err)
+    let serving = ClusterState::clone(lock(&sole_owner()).ownership().cluster_state());
+    let not_serving = ClusterState { serving: Serving::No, ..serving.clone() };
+    let error = |me, cluster_state: &ClusterState, ms| {
+        outage.observe(Incarnation(me), cluster_state, Millis(ms));
+        store.run_step(deletion()).now_or_never().and_then(Result::err)
     };
-    assert_eq!(error(1, &refuses, 0), None);
-    assert_eq!(error(1, &refuses, GIVEN_UP_MS - 1), None);
-    assert_eq!(error(1, &refuses, GIVEN_UP_MS), Some(StoreError::NotServing));
-    assert_eq!(error(1, &serves, 10_000), None);
-    assert_eq!(error(1, &refuses, 10_100), None, "the time begins anew");
-    assert_eq!(error(2, &refuses, 60_000), None, "a node outside the view joins or drains");
+    assert_eq!(error(1, &not_serving, 0), None);
+    assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS - 1), None);
+    assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS), Some(StoreError::NotServing));
+    assert_eq!(error(1, &serving, 10_000), None);
+    assert_eq!(error(1, &not_serving, 10_100), None, "the time begins anew");
+    assert_eq!(error(2, &not_serving, 60_000), None, "a node outside the view joins or drains");
 }

@@ -3,42 +3,44 @@ use std::future::{pending, ready};
 
 use super::*;
 
-fn ended(part: &str, panicked: bool) -> Broken {
-    Broken { part: part.to_owned(), panicked }
+fn task_exit(part: &str, panicked: bool) -> TaskExit {
+    TaskExit { name: part.to_owned(), panicked }
 }
 
 // One test, because all share what a process has once.
 #[tokio::test]
-async fn the_end_of_a_part_is_told_and_so_is_any_panic_but_that_of_a_single_call() {
+async fn critical_exits_and_all_panics_except_those_of_isolated_tasks_are_reported() {
     let panics = || async { panic!("a fault") };
-    part("returns", ready(()));
-    assert_eq!(broken().await, ended("returns", false));
-    part("panics", panics());
-    assert_eq!(broken().await, ended("panics", true));
-    part("is ended", pending()).abort();
-    assert_eq!(broken().await, ended("is ended", false));
-    thread("has a thread".to_owned(), || panic!("a fault")).expect("a thread");
-    assert_eq!(broken().await, ended("has a thread", true));
-    assert_eq!(parts().len(), 0);
+    spawn_critical("returns", ready(()));
+    assert_eq!(next_exit().await, task_exit("returns", false));
+    spawn_critical("panics", panics());
+    assert_eq!(next_exit().await, task_exit("panics", true));
+    spawn_critical("is ended", pending()).abort();
+    assert_eq!(next_exit().await, task_exit("is ended", false));
+    spawn_critical_thread("has a thread".to_owned(), || panic!("a fault")).expect("a thread");
+    assert_eq!(next_exit().await, task_exit("has a thread", true));
+    assert_eq!(critical_tasks().len(), 0);
 
-    errand("is done", ready(())).await.expect("no panic");
-    assert!(single(panics()).await.is_err());
-    errand("isn't done", panics());
-    let last = broken().await;
+    spawn_background("is done", ready(())).await.expect("no panic");
+    assert!(spawn_isolated(panics()).await.is_err());
+    spawn_background("isn't done", panics());
+    let last = next_exit().await;
     assert_eq!(last.to_string(), r#"its part "isn't done" has panicked"#);
 
-    for task in [part("ends with the node", ready(())), part("fails then", panics())] {
-        let _ended = task.await;
+    for task in
+        [spawn_critical("ends with the node", ready(())), spawn_critical("fails then", panics())]
+    {
+        let _result = task.await;
     }
-    assert_eq!((panicked(), panicked()), (Some(ended("fails then", true)), None));
+    assert_eq!((take_panic(), take_panic()), (Some(task_exit("fails then", true)), None));
 }
 
 #[test]
-fn watching_a_task_takes_no_second_room_for_it() {
+fn supervising_a_task_does_not_store_its_future_twice() {
     let large = async {
-        let kept = [0_u8; 10_000];
+        let buffer = [0_u8; 10_000];
         pending::<()>().await;
-        std::hint::black_box(kept);
+        std::hint::black_box(buffer);
     };
-    assert!(size_of_val(&watched("large", false, large)) < 1_000);
+    assert!(size_of_val(&supervised("large", false, large)) < 1_000);
 }

@@ -1,5 +1,5 @@
 //! The body of a frame from a client: an array with some known fields.
-use super::value::{PhpValue, ValueScanner, string_in};
+use super::value::{PhpValue, ValueScanner, parse_string};
 
 /// The fields that the two protocols have. Others are ignored.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,11 +18,11 @@ pub(super) struct FrameBody<'a> {
 
 impl<'a> FrameBody<'a> {
     /// `None` if it isn't an array that PHP could read.
-    pub(super) fn read(text: &'a [u8]) -> Option<Self> {
-        let (mut body, mut scanner) = (Self::default(), ValueScanner::new(text, 0));
+    pub(super) fn parse(raw: &'a [u8]) -> Option<Self> {
+        let (mut body, mut scanner) = (Self::default(), ValueScanner::new(raw, 0));
         for _ in 0..scanner.array()? {
             let (name, value) = (scanner.key()?, scanner.value()?);
-            let field = match string_in(name).unwrap_or_default() {
+            let field = match parse_string(name).unwrap_or_default() {
                 b"type" => &mut body.kind,
                 b"channels" => &mut body.channels,
                 b"data" => &mut body.data,

@@ -14,14 +14,14 @@ use super::number::PhpNumber;
 use super::value::PhpValue;
 use super::variables::SharedVariable;
 use crate::php::PhpWriter;
-use crate::ports::{PortConnection, PortService, PortWire, WireError, WireNews};
+use crate::ports::{BufferedSocket, ConnectionError, PortConnection, PortService, SocketEvent};
 use crate::protocol::value::{KeySpace, ValueKey};
 use crate::store::{Store, StoreError};
 
 /// Time for an answer. The client waits for 5 s.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Bytes of an unknown command that the log shows.
-const SHOWN_BYTES_MAX: usize = 64;
+const LOGGED_BYTES_MAX: usize = 64;
 
 /// Speaks GlobalData.
 #[derive(Debug)]
@@ -30,12 +30,12 @@ pub struct GlobalDataService {
 }
 
 /// Why a command ends its connection.
-enum FailedCommand {
+enum CommandError {
     /// The cause in words.
     BadRequest(&'static str),
-    Unknown(Vec<u8>),
+    UnknownCommand(Vec<u8>),
     Store(StoreError),
-    Late,
+    Timeout,
 }
 
 impl GlobalDataService {
@@ -44,15 +44,15 @@ impl GlobalDataService {
         Self { store }
     }
 
-    async fn answer_in_time(&self, body: &[u8], end: Instant) -> Result<Bytes, FailedCommand> {
-        let answer = timeout_at(end, self.answer(body)).await.ok();
+    async fn execute_until(&self, body: &[u8], deadline: Instant) -> Result<Bytes, CommandError> {
+        let reply = timeout_at(deadline, self.execute(body)).await.ok();
         // A node that stood still finds the answer before it looks at the clock.
-        answer.filter(|_| Instant::now() < end).unwrap_or(Err(FailedCommand::Late))
+        reply.filter(|_| Instant::now() < deadline).unwrap_or(Err(CommandError::Timeout))
     }
 
-    async fn answer(&self, body: &[u8]) -> Result<Bytes, FailedCommand> {
-        use FailedCommand::BadRequest;
-        let body = FrameBody::read(body).ok_or(BadRequest("the body is no serialized array"))?;
+    async fn execute(&self, body: &[u8]) -> Result<Bytes, CommandError> {
+        use CommandError::BadRequest;
+        let body = FrameBody::parse(body).ok_or(BadRequest("the body is no serialized array"))?;
         let command =
             body.command.and_then(PhpValue::name).ok_or(BadRequest("`cmd` is missing"))?;
         let name = body.key.and_then(PhpValue::name);
@@ -60,93 +60,93 @@ impl GlobalDataService {
         let key = ValueKey::new(KeySpace::Variables, &name).map_err(StoreError::from)?;
         let variable = SharedVariable { store: &self.store, key };
         let value = || {
-            let value = body.value.unwrap_or(PhpValue::NULL).alone();
+            let value = body.value.unwrap_or(PhpValue::NULL).to_standalone();
             value.ok_or(BadRequest("`value` has a reference to something outside it"))
         };
-        let is_done = match &*command {
+        let succeeded = match &*command {
             b"get" => return Ok(variable.get().await?),
             b"set" => variable.set(value()?).await.map(|()| true)?,
             b"delete" => variable.delete().await.map(|()| true)?,
             b"add" => variable.add(value()?).await?,
             b"cas" => {
                 let md5 = body.md5.and_then(PhpValue::string).unwrap_or_default();
-                variable.swap(md5, value()?).await?
+                variable.compare_and_swap(md5, value()?).await?
             }
             b"increment" => {
-                let step = PhpNumber::of_step(body.step.unwrap_or(PhpValue::NULL).text);
+                let step = PhpNumber::parse_operand(body.step.unwrap_or(PhpValue::NULL).raw);
                 match variable.increment(step.ok_or(BadRequest("`step` is no number"))?).await? {
                     Some(sum) => return Ok(sum.serialized().into()),
                     None => false,
                 }
             }
-            other => return Err(FailedCommand::Unknown(other.to_vec())),
+            other => return Err(CommandError::UnknownCommand(other.to_vec())),
         };
-        Ok(Bytes::from_static(if is_done { b"b:1;" } else { b"b:0;" }))
+        Ok(Bytes::from_static(if succeeded { b"b:1;" } else { b"b:0;" }))
     }
 }
 
 impl PortService for GlobalDataService {
-    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), WireError> {
-        let PortConnection { mut wire, seat } = connection;
+    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
+        let PortConnection { mut socket, entry } = connection;
         // The client's clock has run while its first command waited for the node.
-        let mut waited = seat.waited;
+        let mut waited = entry.ready_wait;
         loop {
-            let news = wire.exchange(!wire.is_backed_up()).await?;
-            if news == WireNews::Closing {
-                wire.read_rest();
+            let event = socket.next_event(!socket.is_congested()).await?;
+            if event == SocketEvent::Closing {
+                socket.read_remaining();
             }
-            let is_last = matches!(news, WireNews::Ended | WireNews::Closing);
-            while (is_last || !wire.is_backed_up())
-                && let Some(body) = frame::take(&mut wire.input)?
+            let is_closing = matches!(event, SocketEvent::Eof | SocketEvent::Closing);
+            while (is_closing || !socket.is_congested())
+                && let Some(body) = frame::decode(&mut socket.input)?
             {
                 if body == b"ping"[..] {
                     continue;
                 }
-                seat.count_commands(1);
-                let time = ANSWER_TIMEOUT.saturating_sub(std::mem::take(&mut waited));
-                match self.answer_in_time(&body, Instant::now() + time).await {
-                    Ok(answer) => frame::put(&mut wire.output, &answer),
-                    Err(failed) => return Err(failed.end(&mut wire).await),
+                entry.count_commands(1);
+                let time_left = REPLY_TIMEOUT.saturating_sub(std::mem::take(&mut waited));
+                match self.execute_until(&body, Instant::now() + time_left).await {
+                    Ok(reply) => frame::encode(&mut socket.output, &reply),
+                    Err(error) => return Err(error.close(&mut socket).await),
                 }
-                if is_last {
-                    wire.flush().await?;
+                if is_closing {
+                    socket.flush().await?;
                 }
             }
-            if is_last {
-                return wire.flush().await;
+            if is_closing {
+                return socket.flush().await;
             }
         }
     }
 }
 
-impl From<StoreError> for FailedCommand {
+impl From<StoreError> for CommandError {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
     }
 }
 
-impl FailedCommand {
+impl CommandError {
     /// Sends the last words that the original server has, if any.
-    async fn end(self, wire: &mut PortWire) -> WireError {
-        let (last_words, reason, detail) = match self {
+    async fn close(self, socket: &mut BufferedSocket) -> ConnectionError {
+        let (error_reply, reason, detail) = match self {
             Self::BadRequest(cause) => {
                 (Some(b"bad request".to_vec()), "bad_request", cause.to_owned())
             }
-            Self::Unknown(command) => {
-                let shown = command[..command.len().min(SHOWN_BYTES_MAX)].escape_ascii();
-                let detail = format!("GlobalData has no command `{shown}`");
+            Self::UnknownCommand(command) => {
+                let escaped = command[..command.len().min(LOGGED_BYTES_MAX)].escape_ascii();
+                let detail = format!("GlobalData has no command `{escaped}`");
                 (Some([b"bad cmd ", &command[..]].concat()), "unknown_command", detail)
             }
-            Self::Store(error) => (None, super::reason_of(error), error.to_string()),
-            Self::Late => (None, "no_answer", StoreError::Unknown.to_string()),
+            Self::Store(error) => (None, super::error_label(error), error.to_string()),
+            Self::Timeout => (None, "no_answer", StoreError::OutcomeUnknown.to_string()),
         };
-        if let Some(words) = last_words {
+        if let Some(message) = error_reply {
             let mut writer = PhpWriter::default();
-            writer.text(&words);
-            frame::put(&mut wire.output, &writer.done());
+            writer.string(&message);
+            frame::encode(&mut socket.output, &writer.finish());
         }
         // The connection ends either way, and the command is the cause.
-        let _unread = wire.flush().await;
-        WireError::Refused { reason, detail }
+        let _ignored = socket.flush().await;
+        ConnectionError::Refused { reason, detail }
     }
 }

@@ -1,56 +1,56 @@
 //! Numbers as PHP reads, adds and serializes them.
-use super::value::string_in;
+use super::value::parse_string;
 
 /// PHP writes a float without an exponent if its first digit stands for one of these powers of ten.
-const PLAIN_POWERS: std::ops::Range<i32> = -4..17;
+const FIXED_NOTATION_EXPONENTS: std::ops::Range<i32> = -4..17;
 
 /// A number of PHP.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum PhpNumber {
-    Whole(i64),
+    Integer(i64),
     Float(f64),
 }
 
 impl PhpNumber {
     /// The number in a serialized value for which `is_numeric` is true.
-    pub(super) fn of(serialized: &[u8]) -> Option<Self> {
+    pub(super) fn parse(serialized: &[u8]) -> Option<Self> {
         let text = |bytes| str::from_utf8(bytes).ok();
         match serialized {
-            [b'i', b':', digits @ .., b';'] => text(digits)?.parse().ok().map(Self::Whole),
+            [b'i', b':', digits @ .., b';'] => text(digits)?.parse().ok().map(Self::Integer),
             b"d:INF;" => Some(Self::Float(f64::INFINITY)),
             b"d:-INF;" => Some(Self::Float(f64::NEG_INFINITY)),
             b"d:NAN;" => Some(Self::Float(f64::NAN)),
-            [b'd', b':', digits @ .., b';'] => float(text(digits)?),
+            [b'd', b':', digits @ .., b';'] => parse_float(text(digits)?),
             _ => {
-                let spaces = [' ', '\t', '\n', '\r', '\x0b', '\x0c'];
-                let digits = text(string_in(serialized)?)?.trim_matches(spaces);
-                digits.parse().ok().map(Self::Whole).or_else(|| float(digits))
+                let whitespace = [' ', '\t', '\n', '\r', '\x0b', '\x0c'];
+                let digits = text(parse_string(serialized)?)?.trim_matches(whitespace);
+                digits.parse().ok().map(Self::Integer).or_else(|| parse_float(digits))
             }
         }
     }
 
     /// The same for a value that is added, where null and truth values are numbers, too.
-    pub(super) fn of_step(serialized: &[u8]) -> Option<Self> {
+    pub(super) fn parse_operand(serialized: &[u8]) -> Option<Self> {
         match serialized {
-            b"N;" | b"b:0;" => Some(Self::Whole(0)),
-            b"b:1;" => Some(Self::Whole(1)),
-            _ => Self::of(serialized),
+            b"N;" | b"b:0;" => Some(Self::Integer(0)),
+            b"b:1;" => Some(Self::Integer(1)),
+            _ => Self::parse(serialized),
         }
     }
 
     /// The sum. Beyond the whole numbers it is a float.
     pub(super) fn plus(self, other: Self) -> Self {
-        let whole = match (self, other) {
-            (Self::Whole(one), Self::Whole(other)) => one.checked_add(other),
+        let integer = match (self, other) {
+            (Self::Integer(left), Self::Integer(other)) => left.checked_add(other),
             _ => None,
         };
-        whole.map_or_else(|| Self::Float(self.as_float() + other.as_float()), Self::Whole)
+        integer.map_or_else(|| Self::Float(self.as_float() + other.as_float()), Self::Integer)
     }
 
     /// Without its fraction.
     pub(super) fn truncated(self) -> i64 {
         match self {
-            Self::Whole(whole) => whole,
+            Self::Integer(integer) => integer,
             Self::Float(float) => float as i64,
         }
     }
@@ -58,18 +58,18 @@ impl PhpNumber {
     /// As `serialize` writes it.
     pub(super) fn serialized(self) -> String {
         match self {
-            Self::Whole(whole) => format!("i:{whole};"),
+            Self::Integer(integer) => format!("i:{integer};"),
             Self::Float(float) if float.is_nan() => "d:NAN;".to_owned(),
             Self::Float(f64::INFINITY) => "d:INF;".to_owned(),
             Self::Float(f64::NEG_INFINITY) => "d:-INF;".to_owned(),
             Self::Float(float) => {
                 let scientific = format!("{float:e}");
-                let (digits, power) = scientific.split_once('e').expect("it has an exponent");
-                let power: i32 = power.parse().expect("an exponent is a number");
-                match PLAIN_POWERS.contains(&power) {
+                let (digits, exponent) = scientific.split_once('e').expect("it has an exponent");
+                let exponent: i32 = exponent.parse().expect("an exponent is a number");
+                match FIXED_NOTATION_EXPONENTS.contains(&exponent) {
                     true => format!("d:{float};"),
-                    false if digits.contains('.') => format!("d:{digits}E{power:+};"),
-                    false => format!("d:{digits}.0E{power:+};"),
+                    false if digits.contains('.') => format!("d:{digits}E{exponent:+};"),
+                    false => format!("d:{digits}.0E{exponent:+};"),
                 }
             }
         }
@@ -77,16 +77,16 @@ impl PhpNumber {
 
     fn as_float(self) -> f64 {
         match self {
-            Self::Whole(whole) => whole as f64,
+            Self::Integer(integer) => integer as f64,
             Self::Float(float) => float,
         }
     }
 }
 
 /// Rust reads the same floats as PHP, and words such as `inf` beside them.
-fn float(text: &str) -> Option<PhpNumber> {
-    let has_no_word = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
-    text.parse().ok().filter(|_| has_no_word).map(PhpNumber::Float)
+fn parse_float(text: &str) -> Option<PhpNumber> {
+    let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
+    text.parse().ok().filter(|_| is_numeric).map(PhpNumber::Float)
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_are_written_as_php_does() {
+    fn sums_are_serialized_as_in_php() {
         for (value, step, sum) in [
             ("i:41;", "b:1;", "i:42;"),
             (r#"s:2:"41";"#, "i:1;", "i:42;"),
@@ -112,15 +112,15 @@ mod tests {
             ("d:INF;", "d:-INF;", "d:NAN;"),
         ] {
             let (value, step) =
-                (PhpNumber::of(value.as_bytes()), PhpNumber::of_step(step.as_bytes()));
+                (PhpNumber::parse(value.as_bytes()), PhpNumber::parse_operand(step.as_bytes()));
             assert_eq!(value.expect(sum).plus(step.expect(sum)).serialized(), sum);
         }
     }
 
     #[test]
-    fn other_values_are_no_numbers() {
+    fn non_numeric_values_are_rejected() {
         for text in ["N;", "b:1;", "a:0:{}", r#"s:0:"";"#, r#"s:3:"inf";"#, r#"s:2:"1x";"#] {
-            assert_eq!(PhpNumber::of(text.as_bytes()), None, "{text}");
+            assert_eq!(PhpNumber::parse(text.as_bytes()), None, "{text}");
         }
     }
 }

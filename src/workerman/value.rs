@@ -16,17 +16,17 @@ const CUSTOM_NESTING_MAX: usize = 16;
 /// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PhpValue<'a> {
-    pub(super) text: &'a [u8],
+    pub(super) raw: &'a [u8],
     /// Its number in its body.
-    number: usize,
+    index: usize,
     /// Whether its text may depend on that number.
-    has_links: bool,
+    has_references: bool,
 }
 
 /// Something in a value that may depend on the value's number.
-enum Landmark<'a> {
+enum Relocation<'a> {
     /// `r:` or `R:`, and the number.
-    Link(&'a [u8], usize),
+    Reference(&'a [u8], usize),
     /// An object that has serialized itself: `C:…:"CLASS"`, and its bytes.
     Custom(&'a [u8], &'a [u8]),
 }
@@ -38,64 +38,72 @@ pub(super) struct ValueScanner<'a> {
     /// The number of the last value that has begun.
     count: usize,
     /// Whether `count` may be too low, because values in the bytes of a class count, too.
-    is_unsure: bool,
+    is_count_inexact: bool,
 }
 
 impl<'a> ValueScanner<'a> {
-    /// `before`: how many values stand before the text.
-    pub(super) fn new(text: &'a [u8], before: usize) -> Self {
-        Self { cursor: PhpCursor::new(text), count: before, is_unsure: false }
+    /// `preceding`: how many values stand before the text.
+    pub(super) fn new(raw: &'a [u8], preceding: usize) -> Self {
+        Self { cursor: PhpCursor::new(raw), count: preceding, is_count_inexact: false }
     }
 
     /// Enters an array, and returns how many entries it has.
     pub(super) fn array(&mut self) -> Option<usize> {
         self.count += 1;
         self.cursor.skip(b"a:")?;
-        self.cursor.opening()
+        self.cursor.entry_count()
     }
 
     /// The key of an entry.
     pub(super) fn key(&mut self) -> Option<&'a [u8]> {
-        self.cursor.key().filter(|key| is_sound(key))
+        self.cursor.key().filter(|key| is_valid_scalar(key))
     }
 
     /// The next value; `None` if PHP couldn't read it.
     pub(super) fn value(&mut self) -> Option<PhpValue<'a>> {
-        let (from, number, mut has_links) = (self.cursor.at(), self.count + 1, false);
-        self.walk(|_, _| has_links = true)?;
-        Some(PhpValue { text: self.cursor.since(from), number, has_links })
+        let (start, index, mut has_references) = (self.cursor.position(), self.count + 1, false);
+        self.walk(|_, _| has_references = true)?;
+        Some(PhpValue { raw: self.cursor.since(start), index, has_references })
     }
 
     /// Goes over one value, and tells each landmark with the place of its text.
-    fn walk(&mut self, mut tell: impl FnMut(Landmark<'a>, std::ops::Range<usize>)) -> Option<()> {
+    fn walk(
+        &mut self,
+        mut visit: impl FnMut(Relocation<'a>, std::ops::Range<usize>),
+    ) -> Option<()> {
         // For each open array or object, the entries that haven't begun.
         let mut open: Vec<usize> = Vec::new();
         loop {
-            let (from, kind) = (self.cursor.at(), self.cursor.peek()?);
+            let (start, kind) = (self.cursor.position(), self.cursor.peek()?);
             match kind {
                 b'a' => open.push(self.array()?),
-                b'O' => open.push(self.cursor.class().and_then(|_| self.cursor.opening())?),
+                b'O' => open.push(self.cursor.class().and_then(|_| self.cursor.entry_count())?),
                 b'C' => {
-                    let custom = Landmark::Custom(self.cursor.class()?, self.cursor.braced()?);
-                    self.is_unsure = true;
-                    tell(custom, from..self.cursor.at());
+                    let custom = Relocation::Custom(self.cursor.class()?, self.cursor.braced()?);
+                    self.is_count_inexact = true;
+                    visit(custom, start..self.cursor.position());
                 }
                 b'r' | b'R' => {
-                    let exists = |to: &usize| *to > 0 && (*to <= self.count || self.is_unsure);
-                    let to = self.cursor.link().filter(exists)?;
-                    tell(Landmark::Link(&self.cursor.since(from)[..2], to), from..self.cursor.at());
+                    let exists = |target: &usize| {
+                        *target > 0 && (*target <= self.count || self.is_count_inexact)
+                    };
+                    let target = self.cursor.back_reference().filter(exists)?;
+                    visit(
+                        Relocation::Reference(&self.cursor.since(start)[..2], target),
+                        start..self.cursor.position(),
+                    );
                 }
-                _ => drop(self.cursor.plain().filter(|plain| is_sound(plain))?),
+                _ => drop(self.cursor.scalar().filter(|scalar| is_valid_scalar(scalar))?),
             }
             self.count += usize::from(!matches!(kind, b'a' | b'R'));
             if open.len() > NESTING_MAX {
                 return None;
             }
-            while open.pop_if(|left| *left == 0).is_some() {
+            while open.pop_if(|remaining| *remaining == 0).is_some() {
                 self.cursor.skip(b"}")?;
             }
-            let Some(left) = open.last_mut() else { return Some(()) };
-            *left -= 1;
+            let Some(remaining) = open.last_mut() else { return Some(()) };
+            *remaining -= 1;
             self.key()?;
         }
     }
@@ -103,11 +111,11 @@ impl<'a> ValueScanner<'a> {
 
 impl<'a> PhpValue<'a> {
     /// The value of a field that is missing.
-    pub(super) const NULL: Self = Self { text: b"N;", number: 1, has_links: false };
+    pub(super) const NULL: Self = Self { raw: b"N;", index: 1, has_references: false };
 
     /// Its bytes, if it is a string.
     pub(super) fn string(self) -> Option<&'a [u8]> {
-        string_in(self.text)
+        parse_string(self.raw)
     }
 
     /// The name that it gives as the key of an array, where `"123"`, `123` and `123.0` are the same.
@@ -115,30 +123,30 @@ impl<'a> PhpValue<'a> {
         if let Some(string) = self.string() {
             return Some(string.into());
         }
-        let number = PhpNumber::of_step(self.text).filter(|_| self.text != Self::NULL.text)?;
+        let number = PhpNumber::parse_operand(self.raw).filter(|_| self.raw != Self::NULL.raw)?;
         Some(number.truncated().to_string().into_bytes().into())
     }
 
     /// Its entries' values, if it is an array.
     pub(super) fn elements(self) -> Option<impl Iterator<Item = Self> + Clone + use<'a>> {
-        let mut scanner = ValueScanner::new(self.text, self.number - 1);
+        let mut scanner = ValueScanner::new(self.raw, self.index - 1);
         let count = scanner.array()?;
         Some((0..count).map_while(move |_| scanner.key().and_then(|_| scanner.value())))
     }
 
     /// The bytes that PHP writes for this value alone.
-    pub(super) fn alone(self) -> Option<Vec<u8>> {
-        let mut alone = Vec::with_capacity(self.text.len());
-        self.copy_as(1, &mut alone).map(|()| alone)
+    pub(super) fn to_standalone(self) -> Option<Vec<u8>> {
+        let mut standalone = Vec::with_capacity(self.raw.len());
+        self.write_at_index(1, &mut standalone).map(|()| standalone)
     }
 
     /// Appends it for a place where it has another number. `None` if it has a link to a value outside it.
-    pub(super) fn copy_as(self, number: usize, to: &mut Vec<u8>) -> Option<()> {
-        if !self.has_links {
-            to.extend_from_slice(self.text);
+    pub(super) fn write_at_index(self, index: usize, out: &mut Vec<u8>) -> Option<()> {
+        if !self.has_references {
+            out.extend_from_slice(self.raw);
             return Some(());
         }
-        Renumbering { old: self.number, new: number }.copy(self.text, 0, to)
+        Renumbering { old: self.index, new: index }.copy(self.raw, 0, out)
     }
 }
 
@@ -151,34 +159,35 @@ struct Renumbering {
 
 impl Renumbering {
     /// `None` unless `text` is one value whose links all stay within the value that moves.
-    fn copy(self, text: &[u8], depth: usize, to: &mut Vec<u8>) -> Option<()> {
-        let mut scanner = ValueScanner { is_unsure: true, ..ValueScanner::new(text, 0) };
-        let (mut copied, mut is_inside) = (0, true);
-        scanner.walk(|landmark, place| {
-            to.extend_from_slice(&text[copied..place.start]);
-            copied = place.end;
-            match landmark {
-                Landmark::Link(kind, link) => {
-                    let moved = link.checked_sub(self.old).and_then(|it| it.checked_add(self.new));
-                    is_inside &= moved.is_some();
-                    to.extend_from_slice(kind);
-                    to.extend_from_slice(format!("{};", moved.unwrap_or_default()).as_bytes());
+    fn copy(self, raw: &[u8], depth: usize, out: &mut Vec<u8>) -> Option<()> {
+        let mut scanner = ValueScanner { is_count_inexact: true, ..ValueScanner::new(raw, 0) };
+        let (mut copied, mut is_self_contained) = (0, true);
+        scanner.walk(|relocation, range| {
+            out.extend_from_slice(&raw[copied..range.start]);
+            copied = range.end;
+            match relocation {
+                Relocation::Reference(kind, target) => {
+                    let moved =
+                        target.checked_sub(self.old).and_then(|it| it.checked_add(self.new));
+                    is_self_contained &= moved.is_some();
+                    out.extend_from_slice(kind);
+                    out.extend_from_slice(format!("{};", moved.unwrap_or_default()).as_bytes());
                 }
-                Landmark::Custom(class, bytes) => {
-                    let bytes = self.custom(bytes, depth);
-                    to.extend_from_slice(class);
-                    to.extend_from_slice(format!(":{}:{{", bytes.len()).as_bytes());
-                    to.extend_from_slice(&bytes);
-                    to.push(b'}');
+                Relocation::Custom(class, bytes) => {
+                    let bytes = self.copy_custom(bytes, depth);
+                    out.extend_from_slice(class);
+                    out.extend_from_slice(format!(":{}:{{", bytes.len()).as_bytes());
+                    out.extend_from_slice(&bytes);
+                    out.push(b'}');
                 }
             }
         })?;
-        to.extend_from_slice(&text[copied..]);
-        (is_inside && scanner.cursor.peek().is_none()).then_some(())
+        out.extend_from_slice(&raw[copied..]);
+        (is_self_contained && scanner.cursor.peek().is_none()).then_some(())
     }
 
     /// Most classes write their bytes with `serialize`, whose numbers then go on from those outside. Others stay.
-    fn custom(self, bytes: &[u8], depth: usize) -> Cow<'_, [u8]> {
+    fn copy_custom(self, bytes: &[u8], depth: usize) -> Cow<'_, [u8]> {
         let mut moved = Vec::new();
         match depth < CUSTOM_NESTING_MAX && self.copy(bytes, depth + 1, &mut moved).is_some() {
             true => moved.into(),
@@ -188,15 +197,15 @@ impl Renumbering {
 }
 
 /// The bytes of a serialized string.
-pub(super) fn string_in(serialized: &[u8]) -> Option<&[u8]> {
+pub(super) fn parse_string(serialized: &[u8]) -> Option<&[u8]> {
     PhpCursor::new(serialized.strip_prefix(b"s:")?).quoted()
 }
 
 /// Whether a truth value or a number is one. A client that can't unserialize an event ends its process.
-fn is_sound(plain: &[u8]) -> bool {
-    match plain[0] {
-        b'b' => matches!(plain, b"b:0;" | b"b:1;"),
-        b'i' | b'd' => PhpNumber::of(plain).is_some(),
+fn is_valid_scalar(scalar: &[u8]) -> bool {
+    match scalar[0] {
+        b'b' => matches!(scalar, b"b:0;" | b"b:1;"),
+        b'i' | b'd' => PhpNumber::parse(scalar).is_some(),
         _ => true,
     }
 }
@@ -205,40 +214,40 @@ fn is_sound(plain: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn read(text: &str, before: usize) -> Option<PhpValue<'_>> {
-        ValueScanner::new(text.as_bytes(), before).value()
+    fn scan(raw: &str, preceding: usize) -> Option<PhpValue<'_>> {
+        ValueScanner::new(raw.as_bytes(), preceding).value()
     }
 
-    fn alone(text: &str, before: usize) -> Option<String> {
-        String::from_utf8(read(text, before)?.alone()?).ok()
+    fn standalone(raw: &str, preceding: usize) -> Option<String> {
+        String::from_utf8(scan(raw, preceding)?.to_standalone()?).ok()
     }
 
     #[test]
-    fn links_follow_their_value_and_texts_that_look_like_links_stay() {
-        let with = |object: usize, number: usize| {
+    fn references_are_renumbered_but_strings_that_resemble_them_are_not() {
+        let array_with = |object: usize, number: usize| {
             format!(
                 r#"a:4:{{i:0;O:1:"A":1:{{s:1:"x";i:5;}}i:1;r:{object};i:2;R:{number};i:3;s:5:"r:10;";}}"#
             )
         };
-        assert_eq!(alone(&with(10, 11), 8), Some(with(2, 3)));
-        assert_eq!(alone(&with(8, 11), 8), None, "it leads outside");
-        assert_eq!(read(&with(10, 13), 8), None, "it leads to a later value");
+        assert_eq!(standalone(&array_with(10, 11), 8), Some(array_with(2, 3)));
+        assert_eq!(standalone(&array_with(8, 11), 8), None, "it leads outside");
+        assert_eq!(scan(&array_with(10, 13), 8), None, "it leads to a later value");
     }
 
     #[test]
-    fn links_in_the_bytes_of_a_class_change_with_their_length() {
-        let moved = alone(r#"C:1:"A":31:{a:2:{i:0;O:1:"B":0:{}i:1;r:11;}}"#, 8);
+    fn references_in_custom_serialized_objects_are_renumbered_and_the_length_is_updated() {
+        let moved = standalone(r#"C:1:"A":31:{a:2:{i:0;O:1:"B":0:{}i:1;r:11;}}"#, 8);
         assert_eq!(moved.as_deref(), Some(r#"C:1:"A":30:{a:2:{i:0;O:1:"B":0:{}i:1;r:3;}}"#));
-        let own = r#"C:1:"A":6:{r:11;x}"#;
-        assert_eq!(alone(own, 8).as_deref(), Some(own));
+        let opaque = r#"C:1:"A":6:{r:11;x}"#;
+        assert_eq!(standalone(opaque, 8).as_deref(), Some(opaque));
     }
 
     #[test]
-    fn what_php_cannot_read_is_no_value() {
+    fn input_that_php_cannot_unserialize_is_rejected() {
         let nested =
             |depth| ["a:1:{i:0;".repeat(depth), "N;".to_owned(), "}".repeat(depth)].concat();
-        assert!(read(&nested(NESTING_MAX), 0).is_some() && read(r#"E:3:"A:B";"#, 0).is_some());
-        for text in [
+        assert!(scan(&nested(NESTING_MAX), 0).is_some() && scan(r#"E:3:"A:B";"#, 0).is_some());
+        for raw in [
             &*nested(NESTING_MAX + 1),
             "",
             "i:1",
@@ -255,15 +264,15 @@ mod tests {
             "a:18446744073709551615:{",
             r#"s:5:"a";"#,
         ] {
-            assert_eq!(read(text, 0), None, "{text}");
+            assert_eq!(scan(raw, 0), None, "{raw}");
         }
     }
 
     #[test]
-    fn names_of_digits_are_one_name() {
-        let name = |text| read(text, 0).and_then(PhpValue::name).map(Cow::into_owned);
-        for text in [r#"s:3:"123";"#, "i:123;", "d:123;", "d:123.9;"] {
-            assert_eq!(name(text), Some(b"123".to_vec()), "{text}");
+    fn numeric_names_are_normalized() {
+        let name = |raw| scan(raw, 0).and_then(PhpValue::name).map(Cow::into_owned);
+        for raw in [r#"s:3:"123";"#, "i:123;", "d:123;", "d:123.9;"] {
+            assert_eq!(name(raw), Some(b"123".to_vec()), "{raw}");
         }
         assert_eq!([name("N;"), name("a:0:{}")], [None, None]);
     }

@@ -12,14 +12,14 @@ use tokio::time::sleep;
 
 use super::number::PhpNumber;
 use crate::protocol::value::{
-    Condition, Lifespan, StepEnd, StepOutcome, StoredValue, Transaction, ValueEdit, ValueGuard,
+    Condition, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit, ValueGuard,
     ValueKey, ValueStep,
 };
-use crate::store::{Store, StoreError, StoreResult};
+use crate::store::{Store, StoreError, StoreFuture};
 
 const NULL: &[u8] = b"N;";
 /// Pause before a busy node is asked again.
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+const BUSY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// One variable. All values that go in and out are serialized. The caller limits the time of each method.
 pub(super) struct SharedVariable<'a> {
@@ -29,11 +29,11 @@ pub(super) struct SharedVariable<'a> {
 
 impl SharedVariable<'_> {
     pub(super) async fn get(&self) -> Result<Bytes, StoreError> {
-        Ok(serialized(insist(|| self.store.read(self.key.clone())).await?.value))
+        Ok(to_serialized(retry_while_busy(|| self.store.read(self.key.clone())).await?.value))
     }
 
     pub(super) async fn set(&self, value: Vec<u8>) -> Result<(), StoreError> {
-        self.run(self.assignment(value)).await.map(drop)
+        self.run(self.set_step(value)).await.map(drop)
     }
 
     pub(super) async fn delete(&self) -> Result<(), StoreError> {
@@ -42,23 +42,27 @@ impl SharedVariable<'_> {
 
     /// Sets it if it has no value, and returns whether it had none.
     pub(super) async fn add(&self, value: Vec<u8>) -> Result<bool, StoreError> {
-        Ok(self.run(self.assignment(value).only_if(Condition::Absent)).await?.before.is_none())
+        Ok(self.run(self.set_step(value).only_if(Condition::Absent)).await?.previous.is_none())
     }
 
     /// Sets it if its value has this MD5, in hexadecimal digits, and returns whether it had.
-    pub(super) async fn swap(&self, md5: &[u8], value: Vec<u8>) -> Result<bool, StoreError> {
-        if has_md5(NULL, md5) {
+    pub(super) async fn compare_and_swap(
+        &self,
+        md5: &[u8],
+        value: Vec<u8>,
+    ) -> Result<bool, StoreError> {
+        if md5_matches(NULL, md5) {
             return self.add(value).await;
         }
-        let step = self.assignment(value);
+        let step = self.set_step(value);
         loop {
-            let state = insist(|| self.store.read(self.key.clone())).await?;
-            if !has_md5(&serialized(state.value), md5) {
+            let state = retry_while_busy(|| self.store.read(self.key.clone())).await?;
+            if !md5_matches(&to_serialized(state.value), md5) {
                 return Ok(false);
             }
             let guard = ValueGuard { key: self.key.clone(), version: state.version };
             let transaction = Transaction { guards: vec![guard], steps: smallvec![step.clone()] };
-            if insist(|| self.store.run(transaction.clone())).await?.is_some() {
+            if retry_while_busy(|| self.store.run(transaction.clone())).await?.is_some() {
                 return Ok(true);
             }
         }
@@ -66,68 +70,70 @@ impl SharedVariable<'_> {
 
     /// Adds a number, and returns the sum; `None` if there is no value. A value that isn't numeric counts as 0.
     pub(super) async fn increment(&self, step: PhpNumber) -> Result<Option<PhpNumber>, StoreError> {
-        let mut seen = match step {
-            PhpNumber::Whole(step) => {
+        let mut current = match step {
+            PhpNumber::Integer(step) => {
                 let add = ValueStep::new(self.key.clone(), ValueEdit::Add(step));
-                match self.run(add.only_if(Condition::Present).telling()).await? {
-                    StepOutcome { end: StepEnd::Done(sum), .. } => {
-                        return Ok(Some(PhpNumber::Whole(sum)));
+                match self.run(add.only_if(Condition::Present).returning_previous()).await? {
+                    StepOutcome { status: StepStatus::Done(sum), .. } => {
+                        return Ok(Some(PhpNumber::Integer(sum)));
                     }
-                    outcome => outcome.before,
+                    outcome => outcome.previous,
                 }
             }
-            PhpNumber::Float(_) => insist(|| self.store.read(self.key.clone())).await?.value,
+            PhpNumber::Float(_) => {
+                retry_while_busy(|| self.store.read(self.key.clone())).await?.value
+            }
         };
         // The owner can't add these. A try that finds another value tells it, for the next try.
-        while let Some(before) = seen {
+        while let Some(before) = current {
             let unchanged = Condition::Equals(before.bytes.clone());
-            let number = PhpNumber::of(&serialized(Some(before)));
-            let sum = number.unwrap_or(PhpNumber::Whole(0)).plus(step);
-            let set = self.assignment(sum.serialized().into_bytes());
-            let outcome = self.run(set.only_if(unchanged).telling()).await?;
+            let number = PhpNumber::parse(&to_serialized(Some(before)));
+            let sum = number.unwrap_or(PhpNumber::Integer(0)).plus(step);
+            let set = self.set_step(sum.serialized().into_bytes());
+            let outcome = self.run(set.only_if(unchanged).returning_previous()).await?;
             if outcome.is_done() {
                 return Ok(Some(sum));
             }
-            seen = outcome.before;
+            current = outcome.previous;
         }
         Ok(None)
     }
 
-    fn assignment(&self, value: Vec<u8>) -> ValueStep {
+    fn set_step(&self, value: Vec<u8>) -> ValueStep {
         let edit = match &value[..] {
             NULL => ValueEdit::Delete,
-            [b'i', ..] if let Some(PhpNumber::Whole(whole)) = PhpNumber::of(&value) => {
-                ValueEdit::Set(whole.to_string().into(), Lifespan::Endless)
+            [b'i', ..] if let Some(PhpNumber::Integer(integer)) = PhpNumber::parse(&value) => {
+                ValueEdit::Set(integer.to_string().into(), Ttl::Infinite)
             }
-            _ => ValueEdit::Set(value.into(), Lifespan::Endless),
+            _ => ValueEdit::Set(value.into(), Ttl::Infinite),
         };
         ValueStep::new(self.key.clone(), edit)
     }
 
     async fn run(&self, step: ValueStep) -> Result<StepOutcome, StoreError> {
-        insist(|| self.store.step(step.clone())).await
+        retry_while_busy(|| self.store.run_step(step.clone())).await
     }
 }
 
 /// Makes a request again while the node is too busy to take it.
-async fn insist<T>(request: impl Fn() -> StoreResult<T>) -> Result<T, StoreError> {
+async fn retry_while_busy<T>(request: impl Fn() -> StoreFuture<T>) -> Result<T, StoreError> {
     loop {
         match request().await {
-            Err(StoreError::Busy) => sleep(BUSY_PAUSE).await,
+            Err(StoreError::Busy) => sleep(BUSY_BACKOFF).await,
             result => return result,
         }
     }
 }
 
-fn serialized(value: Option<StoredValue>) -> Bytes {
+fn to_serialized(value: Option<StoredValue>) -> Bytes {
     match value.map(|value| value.bytes) {
         None => Bytes::from_static(NULL),
-        Some(kept) if kept.first().is_some_and(u8::is_ascii_alphabetic) => kept,
+        Some(stored) if stored.first().is_some_and(u8::is_ascii_alphabetic) => stored,
         Some(digits) => [b"i:", &digits[..], b";"].concat().into(),
     }
 }
 
-fn has_md5(serialized: &[u8], md5: &[u8]) -> bool {
+fn md5_matches(serialized: &[u8], md5: &[u8]) -> bool {
     let mut digits = String::with_capacity(32);
     for byte in Md5::digest(serialized) {
         write!(digits, "{byte:02x}").expect("writing to a string never fails");

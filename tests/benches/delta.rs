@@ -3,7 +3,7 @@
 #![expect(clippy::print_stdout, clippy::unwrap_used, reason = "a bench prints and may panic")]
 use std::time::Instant;
 
-use orbweb_cores::protocol::client::changes;
+use orbweb_cores::protocol::client::compute_delta;
 use serde_json::{Value, json};
 
 /// Updates of each kind.
@@ -23,19 +23,23 @@ fn main() {
 fn print(name: &str, update: impl Fn(u64) -> Value) {
     let payloads: Vec<Vec<u8>> =
         (0..=UPDATES).map(|number| serde_json::to_vec(&update(number)).unwrap()).collect();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let sent = payloads
         .windows(2)
-        .map(|two| changes(&two[0], &two[1]).map_or(two[1].len(), |it| it.len()));
+        .map(|pair| compute_delta(&pair[0], &pair[1]).map_or(pair[1].len(), |it| it.len()));
     let sent: usize = sent.sum();
-    let micros = began.elapsed().as_micros() as f64 / UPDATES as f64;
-    let whole: usize = payloads[1..].iter().map(Vec::len).sum();
-    let (updates, saved) = (UPDATES as usize, 100 - 100 * sent / whole);
-    println!("| {name} | {} | {} | {saved} % | {micros:.1} µs |", whole / updates, sent / updates);
+    let micros = started_at.elapsed().as_micros() as f64 / UPDATES as f64;
+    let full_size: usize = payloads[1..].iter().map(Vec::len).sum();
+    let (updates, saved) = (UPDATES as usize, 100 - 100 * sent / full_size);
+    println!(
+        "| {name} | {} | {} | {saved} % | {micros:.1} µs |",
+        full_size / updates,
+        sent / updates
+    );
 }
 
 /// A number that looks random, and is the same each time.
-fn mixed(number: u64) -> u64 {
+fn pseudo_random(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29) % 100_000
 }
 
@@ -43,7 +47,7 @@ fn prices(update: u64) -> Value {
     let share = |id: u64| {
         // The last update in which the price of this share changed.
         let changed = update - (update + 20 - id) % 20 * u64::from(update >= 20);
-        json!({"symbol": format!("SHARE{id:02}"), "price": mixed(changed + id * 7), "currency": "EUR"})
+        json!({"symbol": format!("SHARE{id:02}"), "price": pseudo_random(changed + id * 7), "currency": "EUR"})
     };
     json!({"market": "open", "shares": (0..20).map(share).collect::<Vec<_>>()})
 }
@@ -51,7 +55,7 @@ fn prices(update: u64) -> Value {
 fn game(update: u64) -> Value {
     let player = |id: u64| {
         let moved = update / 10 + u64::from(id / 3 <= update % 10);
-        json!({"id": id, "x": mixed(moved + id), "y": mixed(moved * 3 + id), "health": 100 - id})
+        json!({"id": id, "x": pseudo_random(moved + id), "y": pseudo_random(moved * 3 + id), "health": 100 - id})
     };
     json!({"tick": update, "players": (0..30).map(player).collect::<Vec<_>>()})
 }
@@ -61,13 +65,13 @@ fn document(update: u64) -> Value {
         let edited = (update + 40 - number) / 40;
         format!(
             "Line {number} of the document says {} and {}.",
-            mixed(number),
-            mixed(edited * 41 + number)
+            pseudo_random(number),
+            pseudo_random(edited * 41 + number)
         )
     };
     json!({"version": update, "lines": (0..40).map(line).collect::<Vec<_>>()})
 }
 
 fn chat(update: u64) -> Value {
-    json!({"from": format!("user{}", mixed(update) % 50), "text": format!("{:x} {:x}", mixed(update), mixed(update * 3))})
+    json!({"from": format!("user{}", pseudo_random(update) % 50), "text": format!("{:x} {:x}", pseudo_random(update), pseudo_random(update * 3))})
 }

@@ -18,8 +18,8 @@ fn main() {
     println!("{SETS} sets of names, {SLOTS_DEFAULT} slots; median / worst of the sets");
     for nodes in SIZES {
         let sets = 0..SETS;
-        let balance = sets.clone().map(|set| most_by_mean(set, nodes)).collect();
-        let moved = sets.clone().map(|set| moved_by_ideal(set, nodes)).collect();
+        let balance = sets.clone().map(|set| max_to_mean_ratio(set, nodes)).collect();
+        let moved = sets.clone().map(|set| moved_to_ideal_ratio(set, nodes)).collect();
         let millis = (0..ROUNDS).map(|round| compute_millis(round % SETS, nodes)).collect();
         println!(
             "{nodes:>4} nodes: max/mean owned {}, moved by a join/ideal {}, computed in ms {}",
@@ -40,17 +40,21 @@ fn view(set: usize, nodes: usize) -> View {
     }))
 }
 
-fn most_by_mean(set: usize, nodes: usize) -> f64 {
+fn max_to_mean_ratio(set: usize, nodes: usize) -> f64 {
     let view = view(set, nodes);
     let placement = Placement::compute(&view, SLOTS_DEFAULT);
-    let most = view.members().iter().map(|m| placement.len_of(m.id.incarnation)).max().unwrap();
-    most as f64 * nodes as f64 / f64::from(SLOTS_DEFAULT)
+    let max_owned =
+        view.members().iter().map(|m| placement.slot_count_of(m.id.incarnation)).max().unwrap();
+    max_owned as f64 * nodes as f64 / f64::from(SLOTS_DEFAULT)
 }
 
-fn moved_by_ideal(set: usize, nodes: usize) -> f64 {
+fn moved_to_ideal_ratio(set: usize, nodes: usize) -> f64 {
     let before = Placement::compute(&view(set, nodes), SLOTS_DEFAULT);
     let after = Placement::compute(&view(set, nodes + 1), SLOTS_DEFAULT);
-    let moved = (0..SLOTS_DEFAULT).map(Slot).filter(|&s| before.home(s) != after.home(s)).count();
+    let moved = (0..SLOTS_DEFAULT)
+        .map(Slot)
+        .filter(|&s| before.preferred_owner(s) != after.preferred_owner(s))
+        .count();
     moved as f64 * (nodes + 1) as f64 / f64::from(SLOTS_DEFAULT)
 }
 
@@ -58,12 +62,12 @@ fn compute_millis(set: usize, nodes: usize) -> f64 {
     let view = view(set, nodes);
     let start = Instant::now();
     let placement = Placement::compute(&view, SLOTS_DEFAULT);
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     assert_eq!(placement.slots(), SLOTS_DEFAULT);
-    took.as_secs_f64() * 1e3
+    elapsed.as_secs_f64() * 1e3
 }
 
-fn median_worst(mut figures: Vec<f64>) -> String {
-    figures.sort_by(f64::total_cmp);
-    format!("{:.3} / {:.3}", figures[figures.len() / 2], figures[figures.len() - 1])
+fn median_worst(mut samples: Vec<f64>) -> String {
+    samples.sort_by(f64::total_cmp);
+    format!("{:.3} / {:.3}", samples[samples.len() / 2], samples[samples.len() - 1])
 }

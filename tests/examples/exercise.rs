@@ -23,11 +23,11 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// All users; half of them are on each node.
 const USERS: usize = 40;
 /// The members of each room; half of them are on each node.
-const MEMBERS: usize = 10;
+const ROOM_SIZE: usize = 10;
 /// The rounds of users for each round of PHP, and of Redis.
-const ROUNDS_FOR_PHP: usize = 3;
+const USER_ROUNDS_PER_BACKEND_ROUND: usize = 3;
 /// How long to wait for a node that starts, and for an answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const TEXT: &str = "a line of what people say to each other, neither short nor long";
 /// The frames of a client are masked by this.
 const MASK: [u8; 4] = [7, 1, 4, 2];
@@ -52,60 +52,64 @@ workers_advertise = "127.0.0.1:1236"
 "#;
 
 fn main() -> Result<()> {
-    let mut words = std::env::args_os().skip(1);
-    let (Some(binary), Some(folder), Some(rounds)) = (words.next(), words.next(), words.next())
+    let mut args = std::env::args_os().skip(1);
+    let (Some(binary), Some(directory), Some(rounds)) = (args.next(), args.next(), args.next())
     else {
         return Err("usage: exercise BINARY FOLDER ROUNDS".into());
     };
     let rounds: usize = rounds.to_string_lossy().parse()?;
-    let (binary, folder) = (Path::new(&binary), Path::new(&folder));
-    std::fs::write(folder.join("orbweb.toml"), CONFIG)?;
-    std::fs::write(folder.join("secret"), said(Command::new(binary).arg("secret"))?)?;
+    let (binary, directory) = (Path::new(&binary), Path::new(&directory));
+    std::fs::write(directory.join("orbweb.toml"), CONFIG)?;
+    std::fs::write(directory.join("secret"), stdout_of(Command::new(binary).arg("secret"))?)?;
 
-    let first = Node::start(binary, folder, "n1", None)?;
-    let second = Node::start(binary, folder, "n2", Some(first.mesh))?;
+    let first = Node::start(binary, directory, "n1", None)?;
+    let second = Node::start(binary, directory, "n2", Some(first.mesh))?;
     let mut clients = Vec::new();
     for number in 0..USERS {
         let node = if number % 2 == 0 { &first } else { &second };
-        clients.push(Client::enter(node, &token(binary, folder, number)?, number)?);
+        clients.push(Client::connect_and_subscribe(
+            node,
+            &token(binary, directory, number)?,
+            number,
+        )?);
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     for round in 0..rounds {
         for kind in ["room-", "chat:"] {
             for (number, client) in clients.iter_mut().enumerate() {
-                client.publish(&format!("{kind}{}", number / MEMBERS), round)?;
+                client.publish(&format!("{kind}{}", number / ROOM_SIZE), round)?;
             }
-            clients.iter_mut().try_for_each(|client| client.hear(MEMBERS))?;
+            clients.iter_mut().try_for_each(|client| client.receive(ROOM_SIZE))?;
         }
         for (number, client) in clients.iter_mut().enumerate() {
             client.publish(&format!("#u{}", number ^ 1), round)?;
         }
-        clients.iter_mut().try_for_each(|client| client.hear(1))?;
+        clients.iter_mut().try_for_each(|client| client.receive(1))?;
     }
     let publications = 3 * rounds * USERS;
-    println!("{publications} publications in {:.1} s", began.elapsed().as_secs_f64());
-    let began = Instant::now();
-    let messages = php::exercise([&first, &second], rounds / ROUNDS_FOR_PHP)?;
-    println!("{messages} messages of PHP in {:.1} s", began.elapsed().as_secs_f64());
-    let began = Instant::now();
-    let commands = redis::exercise([&first, &second], rounds / ROUNDS_FOR_PHP)?;
-    println!("{commands} commands of Redis in {:.1} s", began.elapsed().as_secs_f64());
+    println!("{publications} publications in {:.1} s", started_at.elapsed().as_secs_f64());
+    let started_at = Instant::now();
+    let messages = php::exercise([&first, &second], rounds / USER_ROUNDS_PER_BACKEND_ROUND)?;
+    println!("{messages} messages of PHP in {:.1} s", started_at.elapsed().as_secs_f64());
+    let started_at = Instant::now();
+    let commands = redis::exercise([&first, &second], rounds / USER_ROUNDS_PER_BACKEND_ROUND)?;
+    println!("{commands} commands of Redis in {:.1} s", started_at.elapsed().as_secs_f64());
     second.stop()?;
     first.stop()
 }
 
-fn token(binary: &Path, folder: &Path, number: usize) -> Result<String> {
+fn token(binary: &Path, directory: &Path, number: usize) -> Result<String> {
     let mut command = Command::new(binary);
     command.args(["token", "--user", &format!("u{number}"), "--config"]);
-    Ok(said(command.arg(folder.join("orbweb.toml")))?.trim().to_owned())
+    Ok(stdout_of(command.arg(directory.join("orbweb.toml")))?.trim().to_owned())
 }
 
 /// The output of a command, if it succeeds.
-fn said(command: &mut Command) -> Result<String> {
+fn stdout_of(command: &mut Command) -> Result<String> {
     let output = command.output()?;
     if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{command:?} ended with {}: {why}", output.status).into());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{command:?} ended with {}: {stderr}", output.status).into());
     }
     Ok(String::from_utf8(output.stdout)?)
 }
@@ -126,36 +130,41 @@ struct Node {
 fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
     let mut addresses = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)); N];
     // Each is held until all are found, or the system might name it again.
-    let mut held = Vec::new();
+    let mut listeners = Vec::new();
     for address in &mut addresses {
         let listener = TcpListener::bind(*address)?;
         *address = listener.local_addr()?;
-        held.push(listener);
+        listeners.push(listener);
     }
     Ok(addresses)
 }
 
 impl Node {
     /// Starts a node and waits until it is ready for clients.
-    fn start(binary: &Path, folder: &Path, name: &str, join: Option<SocketAddr>) -> Result<Self> {
+    fn start(
+        binary: &Path,
+        directory: &Path,
+        name: &str,
+        join: Option<SocketAddr>,
+    ) -> Result<Self> {
         let [clients, mesh, browsers, workers, redis] = free_addresses()?;
         let mut command = Command::new(binary);
         command.args(["serve", "--stop-with-stdin", "--name", name]);
         command.args(["--listen", &clients.to_string(), "--mesh-listen", &mesh.to_string()]);
-        command.arg("--config").arg(folder.join("orbweb.toml"));
-        command.arg("--secret-file").arg(folder.join("secret"));
+        command.arg("--config").arg(directory.join("orbweb.toml"));
+        command.arg("--secret-file").arg(directory.join("secret"));
         command.arg(format!("--set=gatewayworker.listen={browsers}"));
         command.arg(format!("--set=gatewayworker.workers_listen={workers}"));
         command.arg(format!("--set=redis.listen={redis}"));
         command.args(join.map(|seed| format!("--join={seed}")));
-        let log = File::create(folder.join(format!("{name}.log")))?;
+        let log = File::create(directory.join(format!("{name}.log")))?;
         let process = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()?;
         let node = Self { process, clients, mesh, browsers, workers, redis };
-        let began = Instant::now();
+        let started_at = Instant::now();
         while !node.is_ready().unwrap_or(false) {
-            if began.elapsed() > PATIENCE {
+            if started_at.elapsed() > TIMEOUT {
                 return Err(
-                    format!("{name} isn't ready; its log is in {}", folder.display()).into()
+                    format!("{name} isn't ready; its log is in {}", directory.display()).into()
                 );
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -166,9 +175,9 @@ impl Node {
     fn is_ready(&self) -> Result<bool> {
         let mut stream = TcpStream::connect(self.clients)?;
         stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer.contains(" 200 "))
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response.contains(" 200 "))
     }
 
     fn stop(mut self) -> Result<()> {
@@ -180,77 +189,77 @@ impl Node {
 
 /// A user on a node, in a room without history and in one with.
 struct Client {
-    web: Web,
+    socket: WebSocket,
     id: usize,
     /// Publications that came and weren't waited for yet.
-    heard: usize,
-    answered: usize,
+    received: usize,
+    replies: usize,
 }
 
 impl Client {
-    fn enter(node: &Node, token: &str, number: usize) -> Result<Self> {
-        let web = Web::dial(node.clients, "/connection/websocket")?;
-        let mut client = Self { web, id: 0, heard: 0, answered: 0 };
-        client.say(&format!(r#""connect":{{"token":"{token}"}}"#))?;
+    fn connect_and_subscribe(node: &Node, token: &str, number: usize) -> Result<Self> {
+        let socket = WebSocket::connect(node.clients, "/connection/websocket")?;
+        let mut client = Self { socket, id: 0, received: 0, replies: 0 };
+        client.send(&format!(r#""connect":{{"token":"{token}"}}"#))?;
         for kind in ["room-", "chat:"] {
-            client.say(&format!(r#""subscribe":{{"channel":"{kind}{}"}}"#, number / MEMBERS))?;
+            client.send(&format!(r#""subscribe":{{"channel":"{kind}{}"}}"#, number / ROOM_SIZE))?;
         }
-        client.hear(0)?;
+        client.receive(0)?;
         Ok(client)
     }
 
     fn publish(&mut self, channel: &str, round: usize) -> Result<()> {
         let data = format!(r#"{{"round":{round},"text":"{TEXT}"}}"#);
-        self.say(&format!(r#""publish":{{"channel":"{channel}","data":{data}}}"#))
+        self.send(&format!(r#""publish":{{"channel":"{channel}","data":{data}}}"#))
     }
 
-    fn say(&mut self, command: &str) -> Result<()> {
+    fn send(&mut self, command: &str) -> Result<()> {
         self.id += 1;
-        self.web.write(&format!(r#"{{"id":{},{command}}}"#, self.id))
+        self.socket.write(&format!(r#"{{"id":{},{command}}}"#, self.id))
     }
 
     /// Waits for so many publications, and for the answers to all that was said.
-    fn hear(&mut self, publications: usize) -> Result<()> {
-        while self.heard < publications || self.answered < self.id {
-            let frame = self.web.frame()?;
+    fn receive(&mut self, publications: usize) -> Result<()> {
+        while self.received < publications || self.replies < self.id {
+            let frame = self.socket.read_frame()?;
             for message in frame.split(|byte| *byte == b'\n') {
                 let message = std::str::from_utf8(message)?;
                 if message.contains(r#""error":"#) {
                     return Err(format!("a node said {message}").into());
                 }
-                self.heard += usize::from(message.contains(r#""pub":"#));
-                self.answered += usize::from(message.starts_with(r#"{"id":"#));
+                self.received += usize::from(message.contains(r#""pub":"#));
+                self.replies += usize::from(message.starts_with(r#"{"id":"#));
             }
         }
-        self.heard -= publications;
+        self.received -= publications;
         Ok(())
     }
 }
 
 /// A WebSocket.
-struct Web {
+struct WebSocket {
     socket: TcpStream,
     /// Bytes that were read after the last whole frame.
-    read: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Web {
-    fn dial(to: SocketAddr, path: &str) -> Result<Self> {
-        let mut socket = TcpStream::connect(to)?;
+impl WebSocket {
+    fn connect(address: SocketAddr, path: &str) -> Result<Self> {
+        let mut socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        let head = format!(
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        let request = format!(
             "GET {path} HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
         );
-        socket.write_all(head.as_bytes())?;
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
+        socket.write_all(request.as_bytes())?;
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n") {
             let mut byte = [0];
             socket.read_exact(&mut byte)?;
-            answer.extend(byte);
+            response.extend(byte);
         }
-        Ok(Self { socket, read: Vec::new() })
+        Ok(Self { socket, buffer: Vec::new() })
     }
 
     fn write(&mut self, text: &str) -> Result<()> {
@@ -267,22 +276,22 @@ impl Web {
     }
 
     /// The payload of the next frame.
-    fn frame(&mut self) -> Result<Vec<u8>> {
+    fn read_frame(&mut self) -> Result<Vec<u8>> {
         loop {
-            let (head, length) = match self.read[..] {
+            let (header_len, length) = match self.buffer[..] {
                 [_, 127, ..] => return Err("a frame of over 64 KiB".into()),
                 [_, 126, high, low, ..] => (4, usize::from(u16::from_be_bytes([high, low]))),
                 [_, length, ..] if length < 126 => (2, usize::from(length)),
                 _ => (2, usize::MAX - 2),
             };
-            if self.read.len() >= head + length {
-                let rest = self.read.split_off(head + length);
-                return Ok(std::mem::replace(&mut self.read, rest).split_off(head));
+            if self.buffer.len() >= header_len + length {
+                let rest = self.buffer.split_off(header_len + length);
+                return Ok(std::mem::replace(&mut self.buffer, rest).split_off(header_len));
             }
             let mut buffer = [0; 4096];
             match self.socket.read(&mut buffer)? {
                 0 => return Err("a node closed a connection".into()),
-                read => self.read.extend_from_slice(&buffer[..read]),
+                read => self.buffer.extend_from_slice(&buffer[..read]),
             }
         }
     }

@@ -1,5 +1,5 @@
 //! Measures publish → deliver and publish → acknowledge over two running nodes. `tests/measure` runs it by
-//! `latency PUBLISH_URL SUBSCRIBE_URL CHANNEL RATE SECONDS`. Three threads and blocking sockets, so that the
+//! `latency PUBLISH_URL SUBSCRIBE_URL CHANNEL RATE LATENCY_BUCKETS`. Three threads and blocking sockets, so that the
 //! client costs little beside what it measures. Prints one JSON object.
 //!
 //! Tokens come in `PUBLISH_TOKEN` and `SUBSCRIBE_TOKEN`. A message is due at a fixed time, and its latency
@@ -18,7 +18,7 @@ use tungstenite::{Message, WebSocket};
 /// Messages sent before the measurement, so that caches and connections are warm.
 const WARM_UP: u64 = 500;
 /// How long the last deliveries may take.
-const TAIL: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -36,35 +36,35 @@ fn main() -> Result<()> {
     publisher.call(&json!({"subscribe": {"channel": channel}}))?;
 
     let start = Instant::now() + Duration::from_millis(100);
-    let pause = Duration::from_secs(1) / u32::try_from(rate).context("RATE is too high")?;
-    let due = move |number: u64| start + pause * u32::try_from(number).unwrap_or(u32::MAX);
+    let interval = Duration::from_secs(1) / u32::try_from(rate).context("RATE is too high")?;
+    let due = move |number: u64| start + interval * u32::try_from(number).unwrap_or(u32::MAX);
 
-    let answers = publisher.reader()?;
+    let replies = publisher.reader()?;
     let first_id = publisher.id + 1;
-    let (acks_out, acks) = mpsc::channel();
-    let (deliveries_out, deliveries) = mpsc::channel();
-    std::thread::spawn(move || acks_out.send(take_acks(answers, first_id, total, due)));
-    std::thread::spawn(move || deliveries_out.send(receive(subscriber, total, due)));
+    let (acks_tx, acks) = mpsc::channel();
+    let (deliveries_tx, deliveries) = mpsc::channel();
+    std::thread::spawn(move || acks_tx.send(receive_acks(replies, first_id, total, due)));
+    std::thread::spawn(move || deliveries_tx.send(receive(subscriber, total, due)));
 
-    let mut late = Vec::new();
+    let mut send_lag = Vec::new();
     for number in 0..total {
         std::thread::sleep(due(number).saturating_duration_since(Instant::now()));
-        late.push(due(number).elapsed());
+        send_lag.push(due(number).elapsed());
         publisher.publish(channel, number)?;
     }
-    let limit = TAIL + pause * 2;
-    let acks = acks.recv_timeout(limit).context("publishes were not all answered in time")??;
-    let latencies = deliveries.recv_timeout(limit).context("deliveries are missing")??;
-    let measured = usize::try_from(WARM_UP)?;
+    let timeout = DRAIN_TIMEOUT + interval * 2;
+    let acks = acks.recv_timeout(timeout).context("publishes were not all answered in time")??;
+    let latencies = deliveries.recv_timeout(timeout).context("deliveries are missing")??;
+    let first_measured = usize::try_from(WARM_UP)?;
     println!(
         "{}",
         json!({
             "rate": rate,
             "sent": latencies.len(),
-            "messages": latencies.len() - measured,
-            "deliver_us": quantiles(&latencies[measured..]),
-            "acknowledge_us": quantiles(&acks[measured..]),
-            "publisher_late_us": quantiles(&late[measured..]),
+            "messages": latencies.len() - first_measured,
+            "deliver_us": quantiles(&latencies[first_measured..]),
+            "acknowledge_us": quantiles(&acks[first_measured..]),
+            "publisher_late_us": quantiles(&send_lag[first_measured..]),
         })
     );
     Ok(())
@@ -124,17 +124,17 @@ impl Client {
 
 /// Reads replies and pushes until `each` says that it has had enough; answers pings. `each` is told
 /// when the frame came.
-fn read_answers(
+fn read_messages(
     socket: &mut WebSocket<TcpStream>,
-    mut each: impl FnMut(Instant, &Value) -> Result<bool>,
+    mut on_message: impl FnMut(Instant, &Value) -> Result<bool>,
 ) -> Result<()> {
     loop {
         let frame = socket.read()?;
-        let came = Instant::now();
+        let received_at = Instant::now();
         for line in frame.to_text()?.lines() {
             if line == "{}" {
                 socket.send(Message::text("{}"))?;
-            } else if each(came, &serde_json::from_str(line)?)? {
+            } else if on_message(received_at, &serde_json::from_str(line)?)? {
                 return Ok(());
             }
         }
@@ -143,22 +143,22 @@ fn read_answers(
 
 /// Waits until every publish is answered without an error; returns how long after its due time each
 /// was.
-fn take_acks(
+fn receive_acks(
     mut socket: WebSocket<TcpStream>,
     first_id: u64,
     total: u64,
     due: impl Fn(u64) -> Instant,
 ) -> Result<Vec<Duration>> {
     let mut latencies = vec![Duration::ZERO; usize::try_from(total)?];
-    let mut answered = 0;
-    read_answers(&mut socket, |came, answer| {
-        ensure!(answer.get("error").is_none(), "a publish was answered {answer}");
-        let Some(id) = answer["id"].as_u64() else { return Ok(false) };
+    let mut acknowledged = 0;
+    read_messages(&mut socket, |received_at, message| {
+        ensure!(message.get("error").is_none(), "a publish was answered {message}");
+        let Some(id) = message["id"].as_u64() else { return Ok(false) };
         let number = id.checked_sub(first_id).context("an answer to nothing that was published")?;
         let latency = latencies.get_mut(usize::try_from(number)?).context("an unknown answer")?;
-        *latency = came.saturating_duration_since(due(number));
-        answered += 1;
-        Ok(answered == total)
+        *latency = received_at.saturating_duration_since(due(number));
+        acknowledged += 1;
+        Ok(acknowledged == total)
     })?;
     Ok(latencies)
 }
@@ -166,11 +166,11 @@ fn take_acks(
 /// Receives all messages, in order, each once; returns how long after its due time each came.
 fn receive(mut client: Client, total: u64, due: impl Fn(u64) -> Instant) -> Result<Vec<Duration>> {
     let mut latencies = Vec::new();
-    read_answers(&mut client.socket, |came, answer| {
-        let Some(number) = answer["push"]["pub"]["data"]["n"].as_u64() else { return Ok(false) };
+    read_messages(&mut client.socket, |received_at, message| {
+        let Some(number) = message["push"]["pub"]["data"]["n"].as_u64() else { return Ok(false) };
         let expected = latencies.len() as u64;
         ensure!(number == expected, "message {number} came where {expected} was due");
-        latencies.push(came.saturating_duration_since(due(number)));
+        latencies.push(received_at.saturating_duration_since(due(number)));
         Ok(number + 1 == total)
     })?;
     Ok(latencies)

@@ -26,40 +26,41 @@ use crate::mutate::mutate;
 use crate::targets::Target;
 
 /// An input that still runs after this long never ends.
-const INPUT_TIME_MAX: Duration = Duration::from_secs(600);
+const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// How many bytes of inputs are kept because they led to something new.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+const CORPUS_BYTES_MAX: usize = 64 << 20;
 /// How many runs may be spent on making a failing input smaller, and for how long.
-const SHRINK_RUNS: u32 = 5_000;
-const SHRINK_TIME: Duration = Duration::from_secs(20);
+const SHRINK_RUNS_MAX: u32 = 5_000;
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many letters of an input are shown as text.
-const SHOWN_MAX: usize = 300;
+const SHOWN_CHARS_MAX: usize = 300;
 /// Longest input that is printed in hexadecimal; longer ones are in their file alone.
 const PRINTED_BYTES_MAX: usize = 2_048;
 
 thread_local! {
     /// The message of this thread's last panic, while a target runs on it.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-    static QUIET: RefCell<bool> = const { RefCell::new(false) };
+    static CAPTURE_PANICS: RefCell<bool> = const { RefCell::new(false) };
 }
 
 /// Runs a target as the environment says.
 pub(crate) fn run(target: &'static Target) {
-    keep_panics();
-    if let Some(input) = given("ORBWEB_FUZZ_INPUT", read_input) {
+    install_panic_hook();
+    if let Some(input) = from_env("ORBWEB_FUZZ_INPUT", read_input) {
         println!("{}: an input of {} bytes", target.name, input.len());
         target.run(&input);
         return;
     }
-    let inputs = inputs(target) * given("ORBWEB_FUZZ_SCALE", |text| text.parse().ok()).unwrap_or(1);
-    let seed = given("ORBWEB_FUZZ_SEED", |text| text.parse().ok()).unwrap_or(1);
-    println!("{}: {inputs} inputs with ORBWEB_FUZZ_SEED={seed}", target.name);
-    let kept = search(target, seed, inputs);
-    println!("{}: {kept} inputs did something new", target.name);
+    let iterations = default_iterations(target)
+        * from_env("ORBWEB_FUZZ_SCALE", |text| text.parse().ok()).unwrap_or(1);
+    let seed = from_env("ORBWEB_FUZZ_SEED", |text| text.parse().ok()).unwrap_or(1);
+    println!("{}: {iterations} inputs with ORBWEB_FUZZ_SEED={seed}", target.name);
+    let added = fuzz(target, seed, iterations);
+    println!("{}: {added} inputs did something new", target.name);
 }
 
 /// How many mutated inputs `cargo test` tries: about a second of work without optimisation.
-fn inputs(target: &Target) -> usize {
+fn default_iterations(target: &Target) -> usize {
     match target.name {
         "websocket" | "messages" | "cores" => 250,
         "settings" | "resp" => 600,
@@ -70,7 +71,7 @@ fn inputs(target: &Target) -> usize {
     }
 }
 
-fn given<T>(name: &str, read: impl Fn(&str) -> Option<T>) -> Option<T> {
+fn from_env<T>(name: &str, read: impl Fn(&str) -> Option<T>) -> Option<T> {
     let text = env::var(name).ok()?;
     Some(read(&text).unwrap_or_else(|| panic!("{name} can't be read: {text:?}")))
 }
@@ -84,45 +85,45 @@ fn read_input(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Runs the target's seeds, and then `inputs` mutations. Returns how many inputs had a new outcome.
-fn search(target: &'static Target, seed: u64, inputs: usize) -> usize {
-    let watched = Arc::new(Mutex::new((Instant::now(), Vec::new())));
-    watch(target, &watched);
+fn fuzz(target: &'static Target, seed: u64, iterations: usize) -> usize {
+    let current_input = Arc::new(Mutex::new((Instant::now(), Vec::new())));
+    spawn_watchdog(target, &current_input);
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut pool = (target.seeds)();
-    assert!(!pool.is_empty(), "{} has no seeds", target.name);
+    let mut corpus = (target.seeds)();
+    assert!(!corpus.is_empty(), "{} has no seeds", target.name);
     let mut seen = HashSet::new();
-    let seeds = pool.len();
-    let mut room = KEPT_BYTES_MAX;
-    for count in 0..seeds + inputs {
-        let input = match pool[..seeds].get(count) {
+    let seeds = corpus.len();
+    let mut bytes_left = CORPUS_BYTES_MAX;
+    for count in 0..seeds + iterations {
+        let input = match corpus[..seeds].get(count) {
             Some(seed) => seed.clone(),
             None => {
-                let (one, other) = (pool.choose(&mut rng), pool.choose(&mut rng));
+                let (one, other) = (corpus.choose(&mut rng), corpus.choose(&mut rng));
                 let (one, other) = one.zip(other).expect("there are seeds");
                 mutate(one, other, target.form, &mut rng)
             }
         };
-        *watched.lock().expect("the watch doesn't panic") = (Instant::now(), input.clone());
-        match attempt(target, &input) {
-            Ok(outcome) if seen.insert(outcome) && input.len() <= room => {
-                room -= input.len();
-                pool.push(input);
+        *current_input.lock().expect("the watch doesn't panic") = (Instant::now(), input.clone());
+        match try_run(target, &input) {
+            Ok(outcome) if seen.insert(outcome) && input.len() <= bytes_left => {
+                bytes_left -= input.len();
+                corpus.push(input);
             }
             Ok(_) => {}
-            Err(fault) => report(target, &input, &fault),
+            Err(failure) => report(target, &input, &failure),
         }
     }
-    watched.lock().expect("the watch doesn't panic").1.clear();
-    pool.len() - seeds
+    current_input.lock().expect("the watch doesn't panic").1.clear();
+    corpus.len() - seeds
 }
 
 /// Ends the process when an input never ends.
-fn watch(target: &'static Target, watched: &Arc<Mutex<(Instant, Vec<u8>)>>) {
-    let watched = Arc::downgrade(watched);
+fn spawn_watchdog(target: &'static Target, current_input: &Arc<Mutex<(Instant, Vec<u8>)>>) {
+    let current_input = Arc::downgrade(current_input);
     thread::spawn(move || {
-        while let Some(current) = watched.upgrade() {
+        while let Some(current) = current_input.upgrade() {
             let (since, input) = current.lock().expect("nothing panics with it").clone();
-            if !input.is_empty() && since.elapsed() > INPUT_TIME_MAX {
+            if !input.is_empty() && since.elapsed() > HANG_TIMEOUT {
                 eprintln!("{}", describe(target, &input, "this input never ends"));
                 std::process::abort();
             }
@@ -133,79 +134,82 @@ fn watch(target: &'static Target, watched: &Arc<Mutex<(Instant, Vec<u8>)>>) {
 }
 
 /// The outcome of an input, or its failure.
-fn attempt(target: &Target, input: &[u8]) -> Result<u64, String> {
-    QUIET.set(true);
+fn try_run(target: &Target, input: &[u8]) -> Result<u64, String> {
+    CAPTURE_PANICS.set(true);
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| target.run(input)));
-    QUIET.set(false);
+    CAPTURE_PANICS.set(false);
     outcome.map_err(|_| PANIC.take().unwrap_or_default())
 }
 
 /// Panics of targets are reported once, when their input has been shrunk.
-fn keep_panics() {
+fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let usual = panic::take_hook();
-        panic::set_hook(Box::new(move |info| match QUIET.with_borrow(|quiet| *quiet) {
-            true => PANIC.set(Some(info.to_string())),
-            false => usual(info),
+        let default_hook = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            match CAPTURE_PANICS.with_borrow(|capture| *capture) {
+                true => PANIC.set(Some(info.to_string())),
+                false => default_hook(info),
+            }
         }));
     });
 }
 
-fn report(target: &Target, input: &[u8], fault: &str) {
-    let small = shrink(target, input);
-    let again = attempt(target, &small).err().unwrap_or_default();
+fn report(target: &Target, input: &[u8], failure: &str) {
+    let shrunk = shrink(target, input);
+    let shrunk_error = try_run(target, &shrunk).err().unwrap_or_default();
     panic!(
-        "{}\nas first found, in {} bytes: {fault}",
-        describe(target, &small, &again),
+        "{}\nas first found, in {} bytes: {failure}",
+        describe(target, &shrunk, &shrunk_error),
         input.len()
     );
 }
 
 /// Says what is wrong with an input, keeps it in a file, and says how to run it again.
-fn describe(target: &Target, input: &[u8], fault: &str) -> String {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("fuzz");
-    let path = folder.join(format!("{}-{:016x}", target.name, xxhash_rust::xxh3::xxh3_64(input)));
-    let kept = fs::create_dir_all(&folder).and_then(|()| fs::write(&path, input));
+fn describe(target: &Target, input: &[u8], failure: &str) -> String {
+    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("fuzz");
+    let path =
+        directory.join(format!("{}-{:016x}", target.name, xxhash_rust::xxh3::xxh3_64(input)));
+    let saved = fs::create_dir_all(&directory).and_then(|()| fs::write(&path, input));
     let hex = input.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
     });
-    let given = match (input.len() <= PRINTED_BYTES_MAX, kept) {
+    let argument = match (input.len() <= PRINTED_BYTES_MAX, saved) {
         (true, _) => hex.clone(),
         (false, Ok(())) => format!("@{}", path.display()),
         (false, Err(error)) => format!("(not kept: {error})"),
     };
     let name = target.name;
     format!(
-        "{name}: {fault}\nthe input: {}\nagain by: ORBWEB_FUZZ_INPUT={given} cargo test --test fuzz {name} -- --exact",
-        input.escape_ascii().to_string().chars().take(SHOWN_MAX).collect::<String>(),
+        "{name}: {failure}\nthe input: {}\nagain by: ORBWEB_FUZZ_INPUT={argument} cargo test --test fuzz {name} -- --exact",
+        input.escape_ascii().to_string().chars().take(SHOWN_CHARS_MAX).collect::<String>(),
     )
 }
 
 /// The smallest input found that still fails: parts are left out, the large ones first.
 fn shrink(target: &Target, input: &[u8]) -> Vec<u8> {
-    let (began, mut runs) = (Instant::now(), 0);
-    let mut small = input.to_vec();
-    let mut length = small.len().div_ceil(2);
+    let (started_at, mut runs) = (Instant::now(), 0);
+    let mut shrunk = input.to_vec();
+    let mut length = shrunk.len().div_ceil(2);
     while length > 0 {
-        let (mut at, before) = (0, small.len());
-        while at < small.len() {
+        let (mut at, before) = (0, shrunk.len());
+        while at < shrunk.len() {
             runs += 1;
-            if runs > SHRINK_RUNS || began.elapsed() > SHRINK_TIME {
-                return small;
+            if runs > SHRINK_RUNS_MAX || started_at.elapsed() > SHRINK_TIMEOUT {
+                return shrunk;
             }
-            let end = (at + length).min(small.len());
-            let less = [&small[..at], &small[end..]].concat();
-            match attempt(target, &less) {
+            let end = (at + length).min(shrunk.len());
+            let candidate = [&shrunk[..at], &shrunk[end..]].concat();
+            match try_run(target, &candidate) {
                 Ok(_) => at = end,
-                Err(_) => small = less,
+                Err(_) => shrunk = candidate,
             }
         }
         // A part that was needed before may not be now.
-        if length > 1 || small.len() == before {
+        if length > 1 || shrunk.len() == before {
             length /= 2;
         }
     }
-    small
+    shrunk
 }

@@ -8,9 +8,9 @@ use rand::seq::IndexedRandom as _;
 /// Longest input: more than any message of a client.
 pub(crate) const INPUT_BYTES_MAX: usize = 160 << 10;
 /// Most changes to one input.
-const CHANGES_MAX: u32 = 6;
+const MUTATIONS_MAX: u32 = 6;
 /// Numbers at whose edges readers go wrong, as texts and as bytes.
-const NUMBERS: [u64; 16] = [
+const BOUNDARY_VALUES: [u64; 16] = [
     0,
     1,
     125,
@@ -31,7 +31,7 @@ const NUMBERS: [u64; 16] = [
 
 /// The kind of a target's inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Form {
+pub(crate) enum InputFormat {
     /// Bytes with lengths among them.
     Bytes,
     /// Text.
@@ -41,35 +41,35 @@ pub(crate) enum Form {
 }
 
 /// An input like `input`, with parts of `other` in it perhaps.
-pub(crate) fn mutate(input: &[u8], other: &[u8], form: Form, rng: &mut StdRng) -> Vec<u8> {
+pub(crate) fn mutate(input: &[u8], other: &[u8], form: InputFormat, rng: &mut StdRng) -> Vec<u8> {
     let mut bytes = input.to_vec();
-    for _ in 0..rng.random_range(1..=CHANGES_MAX) {
-        let by_value = form == Form::MessagePack && rng.random_ratio(4, 5);
-        if !(by_value && change_value(&mut bytes, other, rng)) {
-            change(&mut bytes, other, form, rng);
+    for _ in 0..rng.random_range(1..=MUTATIONS_MAX) {
+        let by_value = form == InputFormat::MessagePack && rng.random_ratio(4, 5);
+        if !(by_value && mutate_value(&mut bytes, other, rng)) {
+            mutate_bytes(&mut bytes, other, form, rng);
         }
     }
     bytes.truncate(INPUT_BYTES_MAX);
     bytes
 }
 
-fn change(bytes: &mut Vec<u8>, other: &[u8], form: Form, rng: &mut StdRng) {
+fn mutate_bytes(bytes: &mut Vec<u8>, other: &[u8], form: InputFormat, rng: &mut StdRng) {
     let at = rng.random_range(0..=bytes.len());
-    let here = part(bytes, rng);
+    let range = random_range(bytes, rng);
     match rng.random_range(0..8) {
         0 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << (at % 8)),
         1 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = rng.random()),
-        2 => drop(bytes.drain(here)),
-        3 => drop(bytes.splice(at..at, other[part(other, rng)].iter().copied())),
-        4 => drop(bytes.splice(here, other[part(other, rng)].iter().copied())),
+        2 => drop(bytes.drain(range)),
+        3 => drop(bytes.splice(at..at, other[random_range(other, rng)].iter().copied())),
+        4 => drop(bytes.splice(range, other[random_range(other, rng)].iter().copied())),
         5 => {
-            let again = bytes[here.clone()].repeat(rng.random_range(1..=64));
-            let room = INPUT_BYTES_MAX.saturating_sub(bytes.len());
-            bytes.splice(here.end..here.end, again.into_iter().take(room));
+            let repeated = bytes[range.clone()].repeat(rng.random_range(1..=64));
+            let bytes_left = INPUT_BYTES_MAX.saturating_sub(bytes.len());
+            bytes.splice(range.end..range.end, repeated.into_iter().take(bytes_left));
         }
-        6 => drop(bytes.splice(at..at, number(form, rng))),
+        6 => drop(bytes.splice(at..at, boundary_value(form, rng))),
         _ => {
-            let number = number(form, rng);
+            let number = boundary_value(form, rng);
             let end = (at + number.len()).min(bytes.len());
             bytes.splice(at..end, number);
         }
@@ -77,15 +77,15 @@ fn change(bytes: &mut Vec<u8>, other: &[u8], form: Form, rng: &mut StdRng) {
 }
 
 /// Part of the bytes, short as a rule.
-fn part(bytes: &[u8], rng: &mut StdRng) -> Range<usize> {
+fn random_range(bytes: &[u8], rng: &mut StdRng) -> Range<usize> {
     let start = rng.random_range(0..=bytes.len());
-    let most = if rng.random_ratio(3, 4) { 16 } else { bytes.len() };
-    start..rng.random_range(start..=bytes.len().min(start + most))
+    let max_len = if rng.random_ratio(3, 4) { 16 } else { bytes.len() };
+    start..rng.random_range(start..=bytes.len().min(start + max_len))
 }
 
-fn number(form: Form, rng: &mut StdRng) -> Vec<u8> {
-    let number = NUMBERS.choose(rng).copied().unwrap_or_default();
-    if form == Form::Text {
+fn boundary_value(form: InputFormat, rng: &mut StdRng) -> Vec<u8> {
+    let number = BOUNDARY_VALUES.choose(rng).copied().unwrap_or_default();
+    if form == InputFormat::Text {
         let sign = if rng.random_ratio(1, 8) { "-" } else { "" };
         return format!("{sign}{number}").into_bytes();
     }
@@ -100,42 +100,43 @@ fn number(form: Form, rng: &mut StdRng) -> Vec<u8> {
 
 /// Replaces, repeats or removes whole values, so that what comes out can be read again. False if
 /// there is no value.
-fn change_value(bytes: &mut Vec<u8>, other: &[u8], rng: &mut StdRng) -> bool {
-    let values = values(bytes);
+fn mutate_value(bytes: &mut Vec<u8>, other: &[u8], rng: &mut StdRng) -> bool {
+    let values = value_ranges(bytes);
     let Some(value) = values.choose(rng).cloned() else { return false };
-    let kind = bytes[value.start];
+    let marker = bytes[value.start];
     match rng.random_range(0..4) {
         // A number becomes another one. Any value becomes one of the same class from elsewhere.
-        0 | 1 if is_number(kind) => {
+        0 | 1 if is_number(marker) => {
             let mut number = vec![0xcf];
-            number.extend(NUMBERS.choose(rng).copied().unwrap_or_default().to_be_bytes());
+            number.extend(BOUNDARY_VALUES.choose(rng).copied().unwrap_or_default().to_be_bytes());
             bytes.splice(value, number);
         }
         0..=2 => {
             let source = if rng.random() { bytes.clone() } else { other.to_vec() };
-            let alike: Vec<Range<usize>> = self::values(&source)
+            let candidates: Vec<Range<usize>> = self::value_ranges(&source)
                 .into_iter()
-                .filter(|other| class(source[other.start]) == class(kind))
+                .filter(|other| type_class(source[other.start]) == type_class(marker))
                 .collect();
-            let Some(with) = alike.choose(rng) else { return false };
-            bytes.splice(value, source[with.clone()].iter().copied());
+            let Some(replacement) = candidates.choose(rng) else { return false };
+            bytes.splice(value, source[replacement.clone()].iter().copied());
         }
-        _ => return resize(bytes, value, rng),
+        _ => return resize_array(bytes, value, rng),
     }
     true
 }
 
 /// Repeats or drops an element of a list.
-fn resize(bytes: &mut Vec<u8>, list: Range<usize>, rng: &mut StdRng) -> bool {
-    let Some((Head { items, length: head, .. }, b'[')) =
-        head(&bytes[list.start..]).map(|head| (head, class(bytes[list.start])))
+fn resize_array(bytes: &mut Vec<u8>, array: Range<usize>, rng: &mut StdRng) -> bool {
+    let Some((Header { items, length: header_len, .. }, b'[')) =
+        parse_header(&bytes[array.start..])
+            .map(|header_len| (header_len, type_class(bytes[array.start])))
     else {
         return false;
     };
     let mut elements = Vec::new();
-    let mut at = list.start + head;
+    let mut at = array.start + header_len;
     for _ in 0..items {
-        let Some(length) = length(&bytes[at..]) else { return false };
+        let Some(length) = value_len(&bytes[at..]) else { return false };
         elements.push(at..at + length);
         at += length;
     }
@@ -152,12 +153,12 @@ fn resize(bytes: &mut Vec<u8>, list: Range<usize>, rng: &mut StdRng) -> bool {
     bytes.splice(element, element_bytes);
     let mut header = vec![0xdd];
     header.extend((items as u32).to_be_bytes());
-    bytes.splice(list.start..list.start + head, header);
+    bytes.splice(array.start..array.start + header_len, header);
     true
 }
 
 /// The beginning of a value.
-struct Head {
+struct Header {
     /// How many bytes it has, without its content.
     length: usize,
     /// How many bytes of content follow.
@@ -166,13 +167,13 @@ struct Head {
     items: usize,
 }
 
-fn is_number(kind: u8) -> bool {
-    class(kind) == b'0'
+fn is_number(marker: u8) -> bool {
+    type_class(marker) == b'0'
 }
 
 /// The class of a kind. Kinds of one class can stand for each other.
-fn class(kind: u8) -> u8 {
-    match kind {
+fn type_class(marker: u8) -> u8 {
+    match marker {
         0x00..=0x7f | 0xcc..=0xd3 | 0xe0..=0xff => b'0',
         0x80..=0x8f | 0xde | 0xdf => b'{',
         0x90..=0x9f | 0xdc | 0xdd => b'[',
@@ -182,7 +183,7 @@ fn class(kind: u8) -> u8 {
     }
 }
 
-fn head(bytes: &[u8]) -> Option<Head> {
+fn parse_header(bytes: &[u8]) -> Option<Header> {
     let count = |width: usize| -> Option<usize> {
         let digits = bytes.get(1..1 + width)?;
         Some(digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)))
@@ -190,7 +191,7 @@ fn head(bytes: &[u8]) -> Option<Head> {
     let (length, content, items) = match *bytes.first()? {
         0x00..=0x7f | 0xc0..=0xc3 | 0xe0..=0xff => (1, 0, 0),
         map @ 0x80..=0x8f => (1, 0, 2 * usize::from(map & 0xf)),
-        list @ 0x90..=0x9f => (1, 0, usize::from(list & 0xf)),
+        array @ 0x90..=0x9f => (1, 0, usize::from(array & 0xf)),
         text @ 0xa0..=0xbf => (1, usize::from(text & 0x1f), 0),
         0xc4 | 0xd9 => (2, count(1)?, 0),
         0xc5 | 0xda => (3, count(2)?, 0),
@@ -205,28 +206,28 @@ fn head(bytes: &[u8]) -> Option<Head> {
         0xdf => (5, 0, 2 * count(4)?),
         _ => return None,
     };
-    Some(Head { length, content, items })
+    Some(Header { length, content, items })
 }
 
 /// Bytes of the value at the start, with all that it contains.
-fn length(bytes: &[u8]) -> Option<usize> {
-    let (mut at, mut left) = (0, 1_usize);
-    while left > 0 {
-        let head = head(bytes.get(at..)?)?;
-        at += head.length + head.content;
-        left = left - 1 + head.items;
+fn value_len(bytes: &[u8]) -> Option<usize> {
+    let (mut at, mut remaining) = (0, 1_usize);
+    while remaining > 0 {
+        let header = parse_header(bytes.get(at..)?)?;
+        at += header.length + header.content;
+        remaining = remaining - 1 + header.items;
     }
     (at <= bytes.len()).then_some(at)
 }
 
 /// All values, also those within others.
-fn values(bytes: &[u8]) -> Vec<Range<usize>> {
+fn value_ranges(bytes: &[u8]) -> Vec<Range<usize>> {
     let (mut at, mut found) = (0, Vec::new());
-    while let Some(head) = bytes.get(at..).and_then(head) {
-        if let Some(length) = length(&bytes[at..]) {
+    while let Some(header) = bytes.get(at..).and_then(parse_header) {
+        if let Some(length) = value_len(&bytes[at..]) {
             found.push(at..at + length);
         }
-        at += head.length + head.content;
+        at += header.length + header.content;
     }
     found
 }

@@ -17,7 +17,8 @@ fn check_and_doctor_pass_beside_a_running_node_and_contact_no_backend() -> Resul
     let node = Node::start("", &[&shared, MESH, LISTENERS].concat())?;
     // Only the checked file names the mocks, so every connection to them comes from a check.
     let backends = MockBackends::bind()?;
-    let mesh = MESH.replace("127.0.0.1:0", &node.logged("mesh.listening", "bound")?.to_string());
+    let mesh =
+        MESH.replace("127.0.0.1:0", &node.logged_address("mesh.listening", "bound")?.to_string());
     let settings = [shared, mesh, bound_addresses(&node)?, backends.settings.clone()].concat();
 
     run("config check orbweb.toml", &settings)?;
@@ -102,8 +103,11 @@ fn bound_addresses(node: &Node) -> Result<String> {
         ("redis.listen", node.port("redis")?),
         ("workerman.channel_listen", node.port("channel")?),
         ("workerman.global_data_listen", node.port("global_data")?),
-        ("gatewayworker.listen", node.logged("gatewayworker.listening", "clients")?),
-        ("gatewayworker.workers_listen", node.logged("gatewayworker.listening", "workers")?),
+        ("gatewayworker.listen", node.logged_address("gatewayworker.listening", "clients")?),
+        (
+            "gatewayworker.workers_listen",
+            node.logged_address("gatewayworker.listening", "workers")?,
+        ),
     ];
     Ok(addresses.map(|(key, address)| format!("{key} = '{address}'\n")).concat())
 }

@@ -29,14 +29,14 @@ fn the_demo_passes_a_message_between_two_nodes() -> Result<()> {
     })?;
     assert_eq!(received, data);
 
-    let status = demo.end_with(Signal::INT)?;
+    let status = demo.stop_with(Signal::INT)?;
     ensure!(status.success(), "after Ctrl-C, the demo ended with {status}");
     Ok(())
 }
 
 /// The address in the line `NAME  http://ADDRESS/demo`.
 fn page_address(demo: &Process, name: &str) -> Result<SocketAddr> {
-    let line = demo.line_with(&format!("{name}  http://"))?;
+    let line = demo.wait_for_line(&format!("{name}  http://"))?;
     let address = line.split('/').nth(2).with_context(|| format!("no URL in {line:?}"))?;
     Ok(address.parse()?)
 }

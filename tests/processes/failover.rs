@@ -34,7 +34,7 @@ fn a_killed_node_loses_no_acknowledged_publication() -> Result<()> {
         Ok(())
     })?;
     clients.iter_mut().for_each(Client::publish_to_each_channel);
-    let status = victim.process.end_with(Signal::KILL)?;
+    let status = victim.process.stop_with(Signal::KILL)?;
     assert_eq!(status.signal(), Some(Signal::KILL.as_raw()));
     publish_rounds(&mut clients)?;
 

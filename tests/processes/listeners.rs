@@ -9,7 +9,7 @@ use crate::clients::http::{self, Stream};
 use crate::clients::redis::Redis;
 use crate::clients::websocket::WebSocket;
 use crate::clients::workerman::{Workerman, string};
-use crate::clients::{Messages, pusher};
+use crate::clients::{MessageSource, pusher};
 use crate::harness::{MockBackends, Node, cluster, eventually, eventually_while};
 
 /// Opens every listener that isn't open by default.
@@ -179,7 +179,7 @@ fn uni_websocket(route: &Route<'_>) -> Result<()> {
 }
 
 /// Publishes through the server API at `admin_listen` to a unidirectional client.
-fn from_server_api(route: &Route<'_>, mut client: impl Messages) -> Result<()> {
+fn from_server_api(route: &Route<'_>, mut client: impl MessageSource) -> Result<()> {
     client.receive_at("/connect")?;
     let publication = json!({ "channel": route.channel(), "data": route.data() });
     http::api(route.from.admin, "publish", &publication)?;
@@ -187,9 +187,9 @@ fn from_server_api(route: &Route<'_>, mut client: impl Messages) -> Result<()> {
 }
 
 fn pusher(route: &Route<'_>) -> Result<()> {
-    let mut page = pusher::Page::subscribe(route.to.address, &route.name)?;
+    let mut subscriber = pusher::Subscriber::subscribe(route.to.address, &route.name)?;
     pusher::trigger(route.from.address, &route.name, "greeting", &route.data())?;
-    route.verify(&page.event("greeting")?)
+    route.verify(&subscriber.wait_for_event("greeting")?)
 }
 
 fn redis(Route { from, to, name }: &Route<'_>) -> Result<()> {
@@ -235,12 +235,12 @@ fn global_data(Route { from, to, name }: &Route<'_>) -> Result<()> {
 
 /// A worker finds one node through the Register of the other, and echoes the message of a client there.
 fn gatewayworker(route: &Route<'_>) -> Result<()> {
-    let listening = |node: &Node, field| node.logged("gatewayworker.listening", field);
+    let listening = |node: &Node, field| node.logged_address("gatewayworker.listening", field);
     let gateway = listening(route.to, "workers")?;
     let listed = gatewayworker::gateways(listening(route.from, "workers")?)?;
     ensure!(listed.contains(&gateway), "the Register lists {listed:?}, without {gateway}");
     let mut worker = Worker::connect(gateway, &route.name)?;
-    route.to.process.line_with("gatewayworker.worker_came")?;
+    route.to.process.wait_for_line("gatewayworker.worker_came")?;
     let mut client = WebSocket::connect(listening(route.to, "clients")?, "/")?;
     client.send(&route.data())?;
     worker.echo()?;

@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 /// How far the clock advances each time the runtime polls its sockets with nothing else to do.
 const STEP: Duration = Duration::from_millis(1);
 /// After this many steps the thread lets real time catch up, because the kernel needs real time to deliver packets.
-const STEPS_PER_PAUSE: u32 = 10;
+const STEPS_PER_SLEEP: u32 = 10;
 
 /// Makes the clock of a `#[tokio::test(start_paused = true)]` advance in steps. More calls change nothing.
 pub(crate) fn start() {
     tokio::spawn(async {
         loop {
-            let began = Instant::now();
-            for _ in 0..STEPS_PER_PAUSE {
+            let started_at = Instant::now();
+            for _ in 0..STEPS_PER_SLEEP {
                 tokio::time::sleep(STEP).await;
             }
-            std::thread::sleep((STEP * STEPS_PER_PAUSE).saturating_sub(began.elapsed()));
+            std::thread::sleep((STEP * STEPS_PER_SLEEP).saturating_sub(started_at.elapsed()));
         }
     });
 }

@@ -8,6 +8,6 @@ static IS_CHECKED: LazyLock<bool> =
 
 /// With `ORBWEB_TIMING=1`, panics if `what` took longer than `limit`.
 #[track_caller]
-pub(crate) fn assert_within(limit: Duration, took: Duration, what: impl Display) {
-    assert!(!*IS_CHECKED || took <= limit, "{what} took {took:?}; the limit is {limit:?}");
+pub(crate) fn assert_within(limit: Duration, elapsed: Duration, what: impl Display) {
+    assert!(!*IS_CHECKED || elapsed <= limit, "{what} took {elapsed:?}; the limit is {limit:?}");
 }

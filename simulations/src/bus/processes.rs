@@ -1,23 +1,23 @@
 //! A node with its switchboard, and what its processes do: they subscribe, publish and count as the doors let them.
 use std::collections::BTreeSet;
 
-use orbweb::bus::switchboard::{BusMembers, SubscriberKey, Switchboard};
+use orbweb::bus::router::{BusMembers, Router, SubscriberKey};
 use orbweb::bus::{BusMessage, BusSpace, BusTopic};
-use orbweb::memory::Memory;
+use orbweb::memory::MemoryBudget;
 use orbweb::protocol::ids::Incarnation;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
 use super::BusWorld;
-use super::weather::CATCH_UP_MS;
-use crate::checkers::messages::{self, CountSeen};
+use super::network::CATCH_UP_MS;
+use crate::checkers::bus_messages::{self, CountResult};
 
 /// Only young nodes get subscribers of this name, and they stay through all faults. So no later change repairs what a node
 /// has forgotten of them.
-const QUIET: &[u8] = b"quiet";
-const YOUNG_MS: u64 = 5_000;
-const NAMES: [&[u8]; 4] = [b"a1", b"a2", b"b", QUIET];
+const STABLE_TOPIC: &[u8] = b"quiet";
+const STARTUP_MS: u64 = 5_000;
+const NAMES: [&[u8]; 4] = [b"a1", b"a2", b"b", STABLE_TOPIC];
 const SPACES: [BusSpace; 2] = [BusSpace::Redis, BusSpace::Workerman];
 /// A node is short of memory with a megabyte of messages.
 const MEMORY_BYTES: u64 = 8 << 20;
@@ -39,64 +39,82 @@ struct RoundWait {
 
 /// See the module.
 pub(super) struct BusNode {
-    pub(super) board: Switchboard,
-    memory: Memory,
-    started: u64,
-    seen: BTreeSet<Incarnation>,
+    pub(super) router: Router,
+    memory: MemoryBudget,
+    started_at: u64,
+    peers: BTreeSet<Incarnation>,
     /// The nodes that it has heard of through its seeds, and doesn't know yet.
     expected: BTreeSet<Incarnation>,
     waits: Vec<RoundWait>,
     /// Since when a publisher waits for room.
-    held_since: Option<u64>,
+    blocked_since: Option<u64>,
     /// The long messages that it still wants to publish.
-    flood: u32,
+    flood_remaining: u32,
 }
 
 impl BusNode {
-    pub(super) fn new(expected: BTreeSet<Incarnation>, started: u64, now: Instant) -> Self {
-        let memory = Memory::new(MEMORY_BYTES);
-        let mut board = Switchboard::new(memory.clone(), now);
-        SPACES.into_iter().for_each(|space| board.set_matcher(space, messages::fits));
-        board.set_members(
-            &BusMembers { others: BTreeSet::new(), are_all: expected.is_empty() },
+    pub(super) fn new(expected: BTreeSet<Incarnation>, started_at: u64, now: Instant) -> Self {
+        let memory = MemoryBudget::new(MEMORY_BYTES);
+        let mut router = Router::new(memory.clone(), now);
+        SPACES
+            .into_iter()
+            .for_each(|space| router.set_matcher(space, bus_messages::matches_prefix));
+        router.set_members(
+            &BusMembers { peers: BTreeSet::new(), is_complete: expected.is_empty() },
             now,
         );
-        let (seen, waits) = (BTreeSet::new(), Vec::new());
-        Self { board, memory, started, seen, expected, waits, held_since: None, flood: 0 }
+        let (peers, waits) = (BTreeSet::new(), Vec::new());
+        Self {
+            router,
+            memory,
+            started_at,
+            peers,
+            expected,
+            waits,
+            blocked_since: None,
+            flood_remaining: 0,
+        }
     }
 
-    pub(super) fn see(&mut self, other: Incarnation, lives: bool, now: Instant) {
-        match lives {
-            true => self.seen.insert(other),
-            false => self.seen.remove(&other),
+    pub(super) fn set_peer_alive(&mut self, other: Incarnation, is_alive: bool, now: Instant) {
+        match is_alive {
+            true => self.peers.insert(other),
+            false => self.peers.remove(&other),
         };
         self.expected.remove(&other);
-        let members = BusMembers { others: self.seen.clone(), are_all: self.expected.is_empty() };
-        self.board.set_members(&members, now);
+        let members =
+            BusMembers { peers: self.peers.clone(), is_complete: self.expected.is_empty() };
+        self.router.set_members(&members, now);
     }
 }
 
 impl BusWorld {
     /// Lets the processes of a node do something, now and then.
-    pub(super) fn act(&mut self, id: Incarnation) -> anyhow::Result<()> {
-        let space = SPACES[usize::from(self.random.random_bool(0.2))];
-        let topic = BusTopic::name(space, NAMES[self.random.random_range(0..NAMES.len())]);
-        if self.nodes[&id].held_since.is_some() || self.nodes[&id].flood > 0 {
+    pub(super) fn run_workload(&mut self, id: Incarnation) -> anyhow::Result<()> {
+        let space = SPACES[usize::from(self.rng.random_bool(0.2))];
+        let topic = BusTopic::name(space, NAMES[self.rng.random_range(0..NAMES.len())]);
+        if self.nodes[&id].blocked_since.is_some() || self.nodes[&id].flood_remaining > 0 {
             self.publish(id, topic)?;
         }
-        if !self.happens_every(self.plan.act_every_ms) {
+        if !self.occurs_every(self.config.operation_interval_ms) {
             return Ok(());
         }
-        match self.random.random_range(0..100) {
-            0..19 if topic.name == QUIET && self.now < self.nodes[&id].started + YOUNG_MS => {
+        match self.rng.random_range(0..100) {
+            0..19
+                if topic.name == STABLE_TOPIC
+                    && self.now < self.nodes[&id].started_at + STARTUP_MS =>
+            {
                 self.subscribe(id, topic)?;
             }
-            0..8 if topic.name != QUIET => self.subscribe(id, topic)?,
+            0..8 if topic.name != STABLE_TOPIC => self.subscribe(id, topic)?,
             8..11 => self.subscribe(id, BusTopic::pattern(space, b"a"))?,
             11..19 => self.unsubscribe(id),
-            19..25 => self.wait(id, topic, None),
-            25..27 if self.plan.has_floods && self.now > self.nodes[&id].started + FLOOD_AGE_MS => {
-                self.node(id).flood = FLOOD_MESSAGES;
+            19..25 => self.start_wait(id, topic, None),
+            25..27
+                if self.config.has_floods
+                    && self.now > self.nodes[&id].started_at + FLOOD_AGE_MS =>
+            {
+                self.node(id).flood_remaining = FLOOD_MESSAGES;
             }
             _ => self.publish(id, topic)?,
         }
@@ -104,30 +122,31 @@ impl BusWorld {
     }
 
     /// Answers the processes whose round has ended.
-    pub(super) fn end_waits(&mut self, id: Incarnation) -> anyhow::Result<()> {
+    pub(super) fn complete_waits(&mut self, id: Incarnation) -> anyhow::Result<()> {
         let (now, node) = (self.now, self.node(id));
-        let settled = node.board.settled();
-        let ended: Vec<RoundWait> = node.waits.extract_if(.., |it| it.round <= settled).collect();
-        let held_since = node.held_since.filter(|_| !node.board.has_room());
-        let oldest = node.waits.iter().map(|wait| wait.since).chain(held_since).min();
-        messages::check_wait(id, now - oldest.unwrap_or(now))?;
-        for RoundWait { since, topic, subscriber, .. } in ended {
+        let settled = node.router.synced_round();
+        let completed: Vec<RoundWait> =
+            node.waits.extract_if(.., |it| it.round <= settled).collect();
+        let blocked_since = node.blocked_since.filter(|_| !node.router.has_capacity());
+        let oldest = node.waits.iter().map(|wait| wait.since).chain(blocked_since).min();
+        bus_messages::check_wait(id, now - oldest.unwrap_or(now))?;
+        for RoundWait { since, topic, subscriber, .. } in completed {
             let is_reached = |other: &Incarnation| {
                 *other == id
-                    || (self.nodes[&id].seen.contains(other)
-                        && self.weather.is_calm(id, *other, since))
+                    || (self.nodes[&id].peers.contains(other)
+                        && self.network.is_healthy(id, *other, since))
             };
             let reached: BTreeSet<Incarnation> =
-                self.ids().into_iter().filter(is_reached).collect();
+                self.node_ids().into_iter().filter(is_reached).collect();
             if let Some(key) = subscriber {
-                self.tell(format_args!("subscriber {} is answered", key.0));
-                self.ledger.answer(key, reached);
+                self.log(format_args!("subscriber {} is answered", key.0));
+                self.checker.confirm(key, reached);
             } else {
-                let subscribers = self.nodes[&id].board.subscribers(topic);
-                let is_calm = |other| self.weather.is_calm(id, other, since);
-                let is_exact = self.ledger.nodes_since(since).all(is_calm);
+                let subscribers = self.nodes[&id].router.subscriber_count(topic);
+                let is_healthy = |other| self.network.is_healthy(id, other, since);
+                let is_exact = self.checker.nodes_since(since).all(is_healthy);
                 self.outcome.mark("subscribers counted exactly", u64::from(is_exact));
-                self.ledger.check_count(&CountSeen {
+                self.checker.check_count(&CountResult {
                     topic,
                     since,
                     subscribers,
@@ -140,66 +159,67 @@ impl BusWorld {
     }
 
     fn subscribe(&mut self, id: Incarnation, topic: BusTopic<'static>) -> anyhow::Result<()> {
-        let (key, now) = (SubscriberKey(self.next_number() as usize), self.instant());
-        self.tell(format_args!("subscriber {} at {id:?} begins: {topic:?}", key.0));
-        self.node(id).board.subscribe(key, topic, now)?;
-        self.ledger.subscribe(key, id, topic, self.now);
-        self.wait(id, topic, Some(key));
+        let (key, now) = (SubscriberKey(self.next_id() as usize), self.instant());
+        self.log(format_args!("subscriber {} at {id:?} begins: {topic:?}", key.0));
+        self.node(id).router.subscribe(key, topic, now)?;
+        self.checker.subscribe(key, id, topic, self.now);
+        self.start_wait(id, topic, Some(key));
         Ok(())
     }
 
     fn unsubscribe(&mut self, id: Incarnation) {
-        let passing = self.ledger.subscribers_at(id).filter(|(_, topic)| topic.name != QUIET);
-        let Some((key, topic)) = passing.choose(&mut self.random) else { return };
-        self.tell(format_args!("subscriber {} ends", key.0));
-        self.node(id).board.unsubscribe(key, topic);
-        let was_cut_off = self.ledger.unsubscribe(key, self.now);
+        let removable =
+            self.checker.subscribers_at(id).filter(|(_, topic)| topic.name != STABLE_TOPIC);
+        let Some((key, topic)) = removable.choose(&mut self.rng) else { return };
+        self.log(format_args!("subscriber {} ends", key.0));
+        self.node(id).router.unsubscribe(key, topic);
+        let was_cut_off = self.checker.unsubscribe(key, self.now);
         self.outcome.mark("subscriber told of a gap", u64::from(was_cut_off));
     }
 
-    fn wait(
+    fn start_wait(
         &mut self,
         id: Incarnation,
         topic: BusTopic<'static>,
         subscriber: Option<SubscriberKey>,
     ) {
         let (since, node) = (self.now, self.node(id));
-        node.waits.push(RoundWait { round: node.board.ask(), since, topic, subscriber });
+        node.waits.push(RoundWait { round: node.router.start_sync(), since, topic, subscriber });
     }
 
     fn publish(&mut self, id: Incarnation, topic: BusTopic<'static>) -> anyhow::Result<()> {
-        let (now, instant, number) = (self.now, self.instant(), self.next_number());
-        let is_for_one = self.random.random_bool(0.1);
+        let (now, instant, number) = (self.now, self.instant(), self.next_id());
+        let is_unicast = self.rng.random_bool(0.1);
         let node = self.node(id);
-        if !node.board.has_room() {
-            node.board.begin();
-            node.held_since.get_or_insert(now);
+        if !node.router.has_capacity() {
+            node.router.activate();
+            node.blocked_since.get_or_insert(now);
             return Ok(());
         }
-        node.held_since = None;
-        let length = if node.flood > 0 { FLOOD_BYTES } else { 0 };
-        node.flood = node.flood.saturating_sub(1);
-        let payload = messages::payload(id, number, is_for_one, length);
+        node.blocked_since = None;
+        let length = if node.flood_remaining > 0 { FLOOD_BYTES } else { 0 };
+        node.flood_remaining = node.flood_remaining.saturating_sub(1);
+        let payload = bus_messages::payload(id, number, is_unicast, length);
         let message = BusMessage::new(topic.space, topic.name, &payload, &node.memory)?;
-        self.tell(format_args!("{id:?} publishes {number}, for one: {is_for_one}"));
+        self.log(format_args!("{id:?} publishes {number}, for one: {is_unicast}"));
         let caught_up = self.caught_up_with(id);
-        let board = &mut self.nodes.get_mut(&id).expect("a node that lives").board;
-        if is_for_one {
-            board.publish_to_one(&message, &mut self.ledger);
-            return self.ledger.verdict();
+        let router = &mut self.nodes.get_mut(&id).expect("a node that lives").router;
+        if is_unicast {
+            router.publish_to_one(&message, &mut self.checker);
+            return self.checker.take_violation();
         }
-        let least = self.ledger.publish(&message, now.saturating_sub(CATCH_UP_MS), &caught_up);
-        let receivers = board.publish(&message, instant, &mut self.ledger);
-        self.ledger.verdict()?;
-        messages::check_receivers(number, receivers, least)
+        let min = self.checker.publish(&message, now.saturating_sub(CATCH_UP_MS), &caught_up);
+        let receivers = router.publish(&message, instant, &mut self.checker);
+        self.checker.take_violation()?;
+        bus_messages::check_receivers(number, receivers, min)
     }
 
     /// The nodes that have known this one for long, without a fault between them.
     fn caught_up_with(&self, id: Incarnation) -> BTreeSet<Incarnation> {
-        let is_old = |node: &Incarnation| self.nodes[node].started + CATCH_UP_MS <= self.now;
-        let has =
-            |other: &&Incarnation| is_old(other) && self.weather.is_calm(id, **other, self.now);
-        self.nodes.keys().filter(has).filter(|_| is_old(&id)).copied().collect()
+        let is_old = |node: &Incarnation| self.nodes[node].started_at + CATCH_UP_MS <= self.now;
+        let is_caught_up =
+            |other: &&Incarnation| is_old(other) && self.network.is_healthy(id, **other, self.now);
+        self.nodes.keys().filter(is_caught_up).filter(|_| is_old(&id)).copied().collect()
     }
 
     pub(super) fn node(&mut self, id: Incarnation) -> &mut BusNode {

@@ -8,29 +8,29 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_local;
 
-use super::doors::TcpDoors;
+use super::endpoints::TcpEndpoints;
 use super::hosts::own_address;
-use crate::cluster::doors::Doors as _;
+use crate::cluster::endpoints::Endpoints as _;
 
 /// Binds a port, and accepts connections until the run ends.
-pub(super) async fn start(doors: TcpDoors, random: StdRng) -> anyhow::Result<SocketAddr> {
+pub(super) async fn start(endpoints: TcpEndpoints, rng: StdRng) -> anyhow::Result<SocketAddr> {
     let listener = TcpListener::bind((own_address(), 0)).await.context("the balancer")?;
     let address = listener.local_addr()?;
-    spawn_local(accept(listener, doors, random));
+    spawn_local(accept(listener, endpoints, rng));
     Ok(address)
 }
 
-async fn accept(listener: TcpListener, doors: TcpDoors, mut random: StdRng) {
+async fn accept(listener: TcpListener, endpoints: TcpEndpoints, mut rng: StdRng) {
     while let Ok((client, from)) = listener.accept().await {
-        let Some(node) = doors.choose(None, &mut random) else { continue };
-        let doors = doors.clone();
-        spawn_local(async move { carry(client, doors, node, from).await });
+        let Some(node) = endpoints.choose(None, &mut rng) else { continue };
+        let endpoints = endpoints.clone();
+        spawn_local(async move { forward(client, endpoints, node, from).await });
     }
 }
 
 /// Carries data until one side ends the connection or it is cut. Neither side is told why.
-async fn carry(mut client: TcpStream, doors: TcpDoors, node: usize, from: SocketAddr) {
-    let Ok((mut server, cut)) = doors.dial(node, from).await else { return };
-    let carried = copy_bidirectional(&mut client, &mut server);
-    let _ended = cut.run_until_cancelled(carried).await;
+async fn forward(mut client: TcpStream, endpoints: TcpEndpoints, node: usize, from: SocketAddr) {
+    let Ok((mut server, severed)) = endpoints.dial(node, from).await else { return };
+    let transfer = copy_bidirectional(&mut client, &mut server);
+    let _result = severed.run_until_cancelled(transfer).await;
 }

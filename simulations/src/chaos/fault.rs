@@ -3,15 +3,15 @@ use std::fmt;
 
 use clap::ValueEnum;
 
-use crate::cluster::conditions::Cut;
+use crate::cluster::conditions::Direction;
 
 /// Up to this percentage of lost datagrams, no node is taken for dead.
-pub(super) const BEARABLE_LOSS: u64 = 3;
+pub(super) const TOLERATED_LOSS_PERCENT: u64 = 3;
 
 /// Kinds of faults, as the summary counts them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
-pub(super) enum Class {
+pub(super) enum FaultClass {
     /// `kill -9` of fewer nodes than there are copies.
     Kill,
     /// SIGSTOP, and SIGCONT later.
@@ -32,7 +32,7 @@ pub(super) enum Class {
     Reconnects,
 }
 
-impl fmt::Display for Class {
+impl fmt::Display for FaultClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let value = self.to_possible_value();
         f.write_str(value.as_ref().map_or("", |value| value.get_name()))
@@ -45,96 +45,97 @@ pub(super) enum Fault {
     Kill {
         nodes: Vec<usize>,
         /// Whether they start again before any node can have noticed, rather than after repair.
-        at_once: bool,
+        restart_immediately: bool,
     },
     Pause {
         node: usize,
-        ms: u64,
+        duration_ms: u64,
     },
-    FullCut {
-        part: Vec<usize>,
-        ms: u64,
+    FullPartition {
+        side: Vec<usize>,
+        duration_ms: u64,
     },
-    PartialCut {
+    PartialPartition {
         one: usize,
         other: usize,
-        ms: u64,
+        duration_ms: u64,
     },
-    OneWayCut {
+    OneWayPartition {
         node: usize,
-        cut: Cut,
-        ms: u64,
+        direction: Direction,
+        duration_ms: u64,
     },
     Loss {
         percent: u64,
-        ms: u64,
+        duration_ms: u64,
     },
     Starvation {
         node: usize,
         /// How much of the time it may run.
         percent: u64,
-        ms: u64,
+        duration_ms: u64,
     },
-    Files {
+    FileExhaustion {
         node: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     Reconnects,
 }
 
 /// A second fault while another one lasts.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Amid {
+pub(super) enum ConcurrentFault {
     /// `kill -9` of a node; it is started again once the other fault is over.
     Kill { node: usize },
     /// All clients lose their connections at once.
     Reconnects,
 }
 
-impl Amid {
-    pub(super) fn class(self) -> Class {
+impl ConcurrentFault {
+    pub(super) fn class(self) -> FaultClass {
         match self {
-            Self::Kill { .. } => Class::Kill,
-            Self::Reconnects => Class::Reconnects,
+            Self::Kill { .. } => FaultClass::Kill,
+            Self::Reconnects => FaultClass::Reconnects,
         }
     }
 }
 
 /// A fault, and what happens when it has lasted for some time.
 #[derive(Clone, Debug)]
-pub(super) struct Faults {
+pub(super) struct RoundFaults {
     pub(super) fault: Fault,
-    pub(super) amid: Option<(u64, Amid)>,
+    pub(super) concurrent: Option<(u64, ConcurrentFault)>,
 }
 
-impl Faults {
-    /// [`Fault::splits`] of both together. The heir of a killed node may not reach the nodes that hold what
+impl RoundFaults {
+    /// [`Fault::may_split_brain`] of both together. The heir of a killed node may not reach the nodes that hold what
     /// that one held, and then serves without it.
-    pub(super) fn splits(&self) -> bool {
-        self.fault.splits() || self.kills_of_parted()
+    pub(super) fn may_split_brain(&self) -> bool {
+        self.fault.may_split_brain() || self.kills_during_partition()
     }
 
-    /// [`Fault::loses_positions`] of both together.
-    pub(super) fn loses_positions(&self) -> bool {
-        self.fault.loses_positions() || self.kills_of_parted()
+    /// [`Fault::may_lose_positions`] of both together.
+    pub(super) fn may_lose_positions(&self) -> bool {
+        self.fault.may_lose_positions() || self.kills_during_partition()
     }
 
-    fn kills_of_parted(&self) -> bool {
-        matches!(self.amid, Some((_, Amid::Kill { .. }))) && self.fault.parts()
+    fn kills_during_partition(&self) -> bool {
+        matches!(self.concurrent, Some((_, ConcurrentFault::Kill { .. })))
+            && self.fault.may_break_links()
     }
 }
 
 impl Fault {
     /// How long it lasts, if it does, in milliseconds.
-    pub(super) fn lasts(&self) -> Option<u64> {
+    pub(super) fn duration_ms(&self) -> Option<u64> {
         match self {
-            Self::Pause { ms, .. }
-            | Self::FullCut { ms, .. }
-            | Self::PartialCut { ms, .. }
-            | Self::OneWayCut { ms, .. }
-            | Self::Loss { ms, .. }
-            | Self::Starvation { ms, .. }
-            | Self::Files { ms, .. } => Some(*ms),
+            Self::Pause { duration_ms, .. }
+            | Self::FullPartition { duration_ms, .. }
+            | Self::PartialPartition { duration_ms, .. }
+            | Self::OneWayPartition { duration_ms, .. }
+            | Self::Loss { duration_ms, .. }
+            | Self::Starvation { duration_ms, .. }
+            | Self::FileExhaustion { duration_ms, .. } => Some(*duration_ms),
             Self::Kill { .. } | Self::Reconnects => None,
         }
     }
@@ -143,56 +144,57 @@ impl Fault {
     pub(super) fn nodes(&self) -> Vec<usize> {
         match self {
             Self::Kill { nodes, .. } => nodes.clone(),
-            Self::FullCut { part, .. } => part.clone(),
-            Self::PartialCut { one, other, .. } => vec![*one, *other],
+            Self::FullPartition { side, .. } => side.clone(),
+            Self::PartialPartition { one, other, .. } => vec![*one, *other],
             Self::Pause { node, .. }
-            | Self::OneWayCut { node, .. }
+            | Self::OneWayPartition { node, .. }
             | Self::Starvation { node, .. }
-            | Self::Files { node, .. } => vec![*node],
+            | Self::FileExhaustion { node, .. } => vec![*node],
             Self::Loss { .. } | Self::Reconnects => vec![],
         }
     }
 
     /// Whether two living nodes may be unable to hear each other.
-    fn parts(&self) -> bool {
-        self.splits() || matches!(self, Self::PartialCut { .. })
+    fn may_break_links(&self) -> bool {
+        self.may_split_brain() || matches!(self, Self::PartialPartition { .. })
     }
 
-    pub(super) fn class(&self) -> Class {
+    pub(super) fn class(&self) -> FaultClass {
         match self {
-            Self::Kill { .. } => Class::Kill,
-            Self::Pause { .. } => Class::Pause,
-            Self::FullCut { .. } => Class::FullCut,
-            Self::PartialCut { .. } => Class::PartialCut,
-            Self::OneWayCut { .. } => Class::OneWayCut,
-            Self::Loss { .. } => Class::Loss,
-            Self::Starvation { .. } => Class::Starvation,
-            Self::Files { .. } => Class::Files,
-            Self::Reconnects => Class::Reconnects,
+            Self::Kill { .. } => FaultClass::Kill,
+            Self::Pause { .. } => FaultClass::Pause,
+            Self::FullPartition { .. } => FaultClass::FullCut,
+            Self::PartialPartition { .. } => FaultClass::PartialCut,
+            Self::OneWayPartition { .. } => FaultClass::OneWayCut,
+            Self::Loss { .. } => FaultClass::Loss,
+            Self::Starvation { .. } => FaultClass::Starvation,
+            Self::FileExhaustion { .. } => FaultClass::Files,
+            Self::Reconnects => FaultClass::Reconnects,
         }
     }
 
     /// Whether a living node may be taken for dead, so that two nodes serve a slot without knowing of each
     /// other. Publications that both accepted may come again and in another order, and none is lost.
-    pub(super) fn splits(&self) -> bool {
+    pub(super) fn may_split_brain(&self) -> bool {
         match self {
             Self::Pause { .. }
-            | Self::FullCut { .. }
-            | Self::OneWayCut { .. }
+            | Self::FullPartition { .. }
+            | Self::OneWayPartition { .. }
             | Self::Starvation { .. } => true,
-            Self::Loss { percent, .. } => *percent > BEARABLE_LOSS,
-            Self::Kill { .. } | Self::PartialCut { .. } | Self::Files { .. } | Self::Reconnects => {
-                false
-            }
+            Self::Loss { percent, .. } => *percent > TOLERATED_LOSS_PERCENT,
+            Self::Kill { .. }
+            | Self::PartialPartition { .. }
+            | Self::FileExhaustion { .. }
+            | Self::Reconnects => false,
         }
     }
 
     /// Whether a client may be told that its position is lost: a client that moves from one part to the other
     /// has a position that no node there can know.
-    pub(super) fn loses_positions(&self) -> bool {
+    pub(super) fn may_lose_positions(&self) -> bool {
         match self {
-            Self::FullCut { part, .. } => part.len() > 1,
-            Self::OneWayCut { .. } => true,
+            Self::FullPartition { side, .. } => side.len() > 1,
+            Self::OneWayPartition { .. } => true,
             _ => false,
         }
     }

@@ -10,27 +10,27 @@ use anyhow::{Context as _, ensure};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::values::{Observer, now_us};
-use crate::cluster::conditions::{Conditions, Cut};
+use super::values::{FaultObserver, now_us};
+use crate::cluster::conditions::{Conditions, Direction};
 
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
 pub(super) const REDIS_PORT: u16 = 6_379;
 /// The last byte of this process's address.
-const OWN: u8 = 254;
+const OWN_LAST_OCTET: u8 = 254;
 
 /// See the module.
 pub(super) struct Hosts {
-    number: usize,
+    count: usize,
     conditions: Conditions,
-    observer: Rc<RefCell<Observer>>,
+    observer: Rc<RefCell<FaultObserver>>,
 }
 
 impl Hosts {
     /// Makes the hosts. This process must be in a network of its own that is still empty.
-    pub(super) async fn make(
-        number: usize,
-        observer: Rc<RefCell<Observer>>,
+    pub(super) async fn create(
+        count: usize,
+        observer: Rc<RefCell<FaultObserver>>,
     ) -> anyhow::Result<Self> {
         // Names of namespaces are files; with this mount, only this run sees them.
         run("mkdir -p /run/netns").await?;
@@ -39,7 +39,7 @@ impl Hosts {
         run("ip link add switch type bridge").await?;
         run(&format!("ip address add {}/24 dev switch", own_address())).await?;
         run("ip link set switch up").await?;
-        for node in 0..number {
+        for node in 0..count {
             let (host, address) = (name(node), address(node));
             run(&format!("ip netns add {host}")).await?;
             run(&format!("ip link add port{node} type veth peer name eth0 netns {host}")).await?;
@@ -48,24 +48,28 @@ impl Hosts {
             run(&format!("ip -n {host} link set eth0 up")).await?;
             run(&format!("ip -n {host} link set lo up")).await?;
         }
-        Ok(Self { number, conditions: Conditions::default(), observer })
+        Ok(Self { count, conditions: Conditions::default(), observer })
     }
 
     /// Cuts a part off from the rest.
-    pub(super) async fn cut(&mut self, part: &[usize], cut: Cut) -> anyhow::Result<()> {
-        self.conditions.cut(part, self.number, cut);
+    pub(super) async fn partition(
+        &mut self,
+        side: &[usize],
+        direction: Direction,
+    ) -> anyhow::Result<()> {
+        self.conditions.partition(side, self.count, direction);
         self.apply().await
     }
 
     /// Cuts the link between two nodes.
-    pub(super) async fn cut_link(&mut self, one: usize, other: usize) -> anyhow::Result<()> {
-        self.conditions.cut_link(one, other);
+    pub(super) async fn block_link(&mut self, one: usize, other: usize) -> anyhow::Result<()> {
+        self.conditions.block_link(one, other);
         self.apply().await
     }
 
     /// Loses this percentage of the packets between nodes.
-    pub(super) async fn lose(&mut self, percent: u64) -> anyhow::Result<()> {
-        self.conditions.weather.loss = 100 * percent as u32;
+    pub(super) async fn set_packet_loss(&mut self, percent: u64) -> anyhow::Result<()> {
+        self.conditions.quality.loss = 100 * percent as u32;
         self.apply().await
     }
 
@@ -77,7 +81,7 @@ impl Hosts {
 
     async fn apply(&self) -> anyhow::Result<()> {
         self.observer.borrow_mut().observe_network(&self.conditions, now_us());
-        for node in 0..self.number {
+        for node in 0..self.count {
             let rules = self.rules(node);
             let mut nft = Command::new("ip")
                 .args(["netns", "exec", &name(node), "nft", "-f", "-"])
@@ -86,28 +90,28 @@ impl Hosts {
                 .stderr(Stdio::piped())
                 .kill_on_drop(true)
                 .spawn()?;
-            let mut input = nft.stdin.take().context("a pipe to nft")?;
-            input.write_all(rules.as_bytes()).await?;
-            drop(input);
-            let done = nft.wait_with_output().await?;
-            let complained = String::from_utf8_lossy(&done.stderr);
-            ensure!(done.status.success(), "nft: {complained} of\n{rules}");
+            let mut stdin = nft.stdin.take().context("a pipe to nft")?;
+            stdin.write_all(rules.as_bytes()).await?;
+            drop(stdin);
+            let output = nft.wait_with_output().await?;
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.success(), "nft: {stderr} of\n{rules}");
         }
         Ok(())
     }
 
     /// The rules for what a host lets in. They replace the earlier ones in one step.
     fn rules(&self, node: usize) -> String {
-        let others = (0..self.number).filter(|other| *other != node);
+        let others = (0..self.count).filter(|other| *other != node);
         let mut lines: Vec<String> = others
             .clone()
-            .filter(|other| self.conditions.cuts.contains(&(*other, node)))
+            .filter(|other| self.conditions.blocked.contains(&(*other, node)))
             .map(|other| format!("ip saddr {} drop", address(other)))
             .collect();
-        let loss = self.conditions.weather.loss;
+        let loss = self.conditions.quality.loss;
         if loss > 0 {
-            let chance = format!("numgen random mod 10000 < {loss} drop");
-            lines.extend(others.map(|other| format!("ip saddr {} {chance}", address(other))));
+            let random_drop = format!("numgen random mod 10000 < {loss} drop");
+            lines.extend(others.map(|other| format!("ip saddr {} {random_drop}", address(other))));
         }
         let hook = "type filter hook input priority 0; policy accept;";
         format!(
@@ -120,11 +124,11 @@ impl Hosts {
 
 /// A host has the name of its node.
 fn name(node: usize) -> String {
-    crate::cluster::setup::name(node)
+    crate::cluster::setup::node_name(node)
 }
 
 /// The beginning of a command that runs on the host of a node.
-pub(super) fn on(node: usize) -> Command {
+pub(super) fn command_on(node: usize) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", &name(node)]);
     command
@@ -136,7 +140,7 @@ fn address(node: usize) -> Ipv4Addr {
 
 /// The address of this process on the switch.
 pub(super) fn own_address() -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, 0, OWN)
+    Ipv4Addr::new(10, 77, 0, OWN_LAST_OCTET)
 }
 
 pub(super) fn client_address(node: usize) -> SocketAddr {
@@ -152,15 +156,15 @@ pub(super) fn redis_address(node: usize) -> SocketAddr {
 }
 
 /// Runs a command of words without spaces, which must succeed.
-async fn run(words: &str) -> anyhow::Result<()> {
-    let mut command = words.split(' ');
+async fn run(command_line: &str) -> anyhow::Result<()> {
+    let mut command = command_line.split(' ');
     let program = command.next().unwrap_or_default();
-    let done = Command::new(program)
+    let output = Command::new(program)
         .args(command)
         .stdin(Stdio::null())
         .output()
         .await
-        .with_context(|| format!("{words}: {program} doesn't start"))?;
-    ensure!(done.status.success(), "{words}: {}", String::from_utf8_lossy(&done.stderr));
+        .with_context(|| format!("{command_line}: {program} doesn't start"))?;
+    ensure!(output.status.success(), "{command_line}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

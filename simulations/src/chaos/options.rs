@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use clap::Parser;
 use orbweb::config::Partition;
 
-use super::fault::Class;
+use super::fault::FaultClass;
 
 /// Real processes of Orbweb under faults. Needs root.
 #[derive(Parser, Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Arguments {
     pub(super) lasting: Duration,
     /// Only these classes of faults, separated by commas; all if not given
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]
-    pub(super) only: Vec<Class>,
+    pub(super) only: Vec<FaultClass>,
     /// Kill as many nodes at once as there are copies, which is more than is promised: the run must fail
     #[arg(long)]
     pub(super) overkill: bool,
@@ -46,10 +46,10 @@ pub(super) struct Arguments {
 
 impl Arguments {
     /// The binary that the nodes are started from.
-    pub(super) fn orbweb(&self) -> anyhow::Result<PathBuf> {
+    pub(super) fn node_binary(&self) -> anyhow::Result<PathBuf> {
         let binary = match &self.binary {
             Some(binary) => binary.clone(),
-            None => own_path()?.with_file_name("orbweb"),
+            None => current_exe()?.with_file_name("orbweb"),
         };
         ensure!(
             binary.is_file(),
@@ -65,9 +65,9 @@ impl Arguments {
     }
 
     /// The command that plays the same schedule.
-    pub(super) fn again(&self, seed: u64) -> String {
-        let lasting = humantime::format_duration(self.lasting).to_string().replace(' ', "");
-        let mut command = format!("target/release/chaos --seed {seed} --for {lasting}");
+    pub(super) fn replay_command(&self, seed: u64) -> String {
+        let duration = humantime::format_duration(self.lasting).to_string().replace(' ', "");
+        let mut command = format!("target/release/chaos --seed {seed} --for {duration}");
         if !self.only.is_empty() {
             let only: Vec<String> = self.only.iter().map(ToString::to_string).collect();
             command += &format!(" --only {}", only.join(","));
@@ -86,22 +86,22 @@ impl Arguments {
 }
 
 /// The folder in which a run keeps the configuration and the logs of its nodes.
-pub(super) fn folder() -> anyhow::Result<PathBuf> {
-    Ok(target()?.join("chaos"))
+pub(super) fn run_directory() -> anyhow::Result<PathBuf> {
+    Ok(target_directory()?.join("chaos"))
 }
 
 /// The folder into which `.ci/test setup` installs npm `centrifuge`.
 pub(super) fn sdk_modules() -> anyhow::Result<PathBuf> {
-    Ok(std::env::var_os("ORBWEB_E2E_JS").map_or(target()?.join("e2e/js"), PathBuf::from))
+    Ok(std::env::var_os("ORBWEB_E2E_JS").map_or(target_directory()?.join("e2e/js"), PathBuf::from))
 }
 
 /// The folder that this program was built into.
-pub(super) fn target() -> anyhow::Result<PathBuf> {
-    let own = own_path()?;
-    let target = own.ancestors().nth(2).map(Path::to_owned);
-    target.with_context(|| format!("{} is in no target folder", own.display()))
+pub(super) fn target_directory() -> anyhow::Result<PathBuf> {
+    let exe = current_exe()?;
+    let target = exe.ancestors().nth(2).map(Path::to_owned);
+    target.with_context(|| format!("{} is in no target folder", exe.display()))
 }
 
-fn own_path() -> anyhow::Result<PathBuf> {
+fn current_exe() -> anyhow::Result<PathBuf> {
     std::env::current_exe().context("where is this program?")
 }

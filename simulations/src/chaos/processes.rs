@@ -10,61 +10,65 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::balancer;
-use super::doors::TcpDoors;
+use super::endpoints::TcpEndpoints;
 use super::hosts::Hosts;
 use super::node::{Installation, Node};
 use super::options::{self, Arguments};
-use super::questions::Questions;
-use super::sdk::Sdk;
+use super::sdk::SdkClient;
 use super::setup;
-use super::values::{Values, now_us};
-use crate::cluster::client::{self, Client, Doing};
+use super::status_client::StatusClient;
+use super::values::{ValueTester, now_us};
+use crate::cluster::client::{self, Activity, Client};
 use crate::cluster::history;
-use crate::cluster::setup::{Setup, inbox, name};
+use crate::cluster::setup::{Setup, inbox, node_name};
 use crate::cluster::trace::Trace;
 
 /// See the module.
-pub(super) struct Processes {
+pub(super) struct ProcessCluster {
     pub(super) setup: Setup,
     pub(super) hosts: Hosts,
-    pub(super) doors: TcpDoors,
-    pub(super) questions: Questions,
-    pub(super) history: history::Shared,
-    pub(super) values: Values,
+    pub(super) endpoints: TcpEndpoints,
+    pub(super) status_client: StatusClient,
+    pub(super) history: history::SharedHistory,
+    pub(super) values: ValueTester,
     pub(super) trace: Trace,
     /// How often clients were told to ask for presence.
-    pub(super) asked: u64,
+    pub(super) query_round: u64,
     installation: Installation,
     nodes: BTreeMap<usize, Node>,
     sdks: Vec<JoinHandle<anyhow::Result<()>>>,
-    doing: watch::Sender<Doing>,
+    activity: watch::Sender<Activity>,
     /// Always empty: no client stands still.
-    still: watch::Sender<BTreeSet<history::Client>>,
+    stalled_clients: watch::Sender<BTreeSet<history::ClientId>>,
     /// Always empty: the kernel of a stopped node decides what its clients see.
-    stopped: watch::Sender<BTreeSet<usize>>,
-    random: StdRng,
+    paused_nodes: watch::Sender<BTreeSet<usize>>,
+    rng: StdRng,
 }
 
-impl Processes {
+impl ProcessCluster {
     /// Makes the hosts, on which nothing runs yet.
     pub(super) async fn new(arguments: &Arguments, seed: u64) -> anyhow::Result<Self> {
-        let setup = setup::draw(seed, arguments.partition());
-        let values = Values::new(&setup, seed);
+        let setup = setup::generate(seed, arguments.partition());
+        let values = ValueTester::new(&setup, seed);
         Ok(Self {
-            hosts: Hosts::make(setup.nodes, values.observer.clone()).await?,
-            doors: TcpDoors::new(setup.nodes),
-            questions: Questions::new(),
-            history: history::Shared::default(),
+            hosts: Hosts::create(setup.nodes, values.observer.clone()).await?,
+            endpoints: TcpEndpoints::new(setup.nodes),
+            status_client: StatusClient::new(),
+            history: history::SharedHistory::default(),
             values,
             trace: Trace::new(arguments.trace),
-            asked: 0,
-            installation: Installation::new(arguments.orbweb()?, &options::folder()?, &setup)?,
+            query_round: 0,
+            installation: Installation::new(
+                arguments.node_binary()?,
+                &options::run_directory()?,
+                &setup,
+            )?,
             nodes: BTreeMap::new(),
             sdks: Vec::new(),
-            doing: watch::Sender::new(Doing::Publish),
-            still: watch::Sender::default(),
-            stopped: watch::Sender::default(),
-            random: StdRng::seed_from_u64(seed),
+            activity: watch::Sender::new(Activity::Publish),
+            stalled_clients: watch::Sender::default(),
+            paused_nodes: watch::Sender::default(),
+            rng: StdRng::seed_from_u64(seed),
             setup,
         })
     }
@@ -75,7 +79,7 @@ impl Processes {
         for node in 0..self.setup.nodes {
             self.start_node(node, node > 0 || self.setup.partition == Partition::Majority)?;
         }
-        self.ready().await?;
+        self.wait_until_ready().await?;
         for number in 0..self.setup.clients {
             self.start_client(number)?;
         }
@@ -88,24 +92,24 @@ impl Processes {
     /// Starts a node that isn't running.
     pub(super) fn start_node(&mut self, node: usize, join: bool) -> anyhow::Result<()> {
         self.nodes.insert(node, self.installation.start(node, join)?);
-        self.doors.open(node);
-        self.trace.tell(format_args!("node {} started", name(node)));
+        self.endpoints.open(node);
+        self.trace.log(format_args!("node {} started", node_name(node)));
         Ok(())
     }
 
     pub(super) async fn kill(&mut self, node: usize) -> anyhow::Result<()> {
         let killed = self.nodes.remove(&node).context("killed a node that doesn't run")?;
-        self.doors.shut(node);
+        self.endpoints.close(node);
         self.values.observer.borrow_mut().observe_kill(node, now_us());
         killed.kill().await?;
-        self.trace.tell(format_args!("node {} killed", name(node)));
+        self.trace.log(format_args!("node {} killed", node_name(node)));
         Ok(())
     }
 
     /// Stops a node by SIGSTOP.
-    pub(super) fn stop(&self, node: usize) -> anyhow::Result<()> {
-        self.values.observer.borrow_mut().observe_stop(node, now_us());
-        self.node(node)?.stop()
+    pub(super) fn pause(&self, node: usize) -> anyhow::Result<()> {
+        self.values.observer.borrow_mut().observe_pause(node, now_us());
+        self.node(node)?.pause()
     }
 
     pub(super) fn node(&self, node: usize) -> anyhow::Result<&Node> {
@@ -118,10 +122,10 @@ impl Processes {
     }
 
     /// Fails if a process has ended that wasn't killed.
-    pub(super) async fn all_live(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn check_alive(&mut self) -> anyhow::Result<()> {
         for (node, process) in &mut self.nodes {
-            if let Some(status) = process.ended()? {
-                bail!("{} ended by itself: {status}; its log says why", name(*node));
+            if let Some(status) = process.exit_status()? {
+                bail!("{} ended by itself: {status}; its log says why", node_name(*node));
             }
         }
         for sdk in self.sdks.extract_if(.., |sdk| sdk.is_finished()) {
@@ -131,31 +135,31 @@ impl Processes {
     }
 
     /// Tells clients what to do from now on.
-    pub(super) fn tell_clients(&self, doing: Doing) {
-        self.trace.tell(format_args!("clients: {doing:?}"));
-        self.doing.send_replace(doing);
+    pub(super) fn set_client_activity(&self, activity: Activity) {
+        self.trace.log(format_args!("clients: {activity:?}"));
+        self.activity.send_replace(activity);
     }
 
-    fn start_client(&mut self, number: history::Client) -> anyhow::Result<()> {
+    fn start_client(&mut self, number: history::ClientId) -> anyhow::Result<()> {
         let user = self.setup.user(number);
-        let channels = self.follow(number, user.as_deref());
-        let javascript = self.random.random_bool(0.5);
+        let channels = self.assign_channels(number, user.as_deref());
+        let javascript = self.rng.random_bool(0.5);
         let client = Client {
             number,
             sdk: if javascript { client::Sdk::JavaScript } else { client::Sdk::Other },
             token: user.as_deref().map(Setup::token).transpose()?,
             channels,
-            home: Some(number % self.setup.nodes),
-            pace: Duration::from_millis(self.setup.pace_ms),
+            first_node: Some(number % self.setup.nodes),
+            publish_interval: Duration::from_millis(self.setup.publish_interval_ms),
             padding: self.setup.padding,
-            keeps: false,
-            doors: self.doors.clone(),
-            doing: self.doing.subscribe(),
-            still: self.still.subscribe(),
-            stopped: self.stopped.subscribe(),
+            sets_attribute: false,
+            endpoints: self.endpoints.clone(),
+            activity: self.activity.subscribe(),
+            stalled_clients: self.stalled_clients.subscribe(),
+            paused_nodes: self.paused_nodes.subscribe(),
             history: self.history.clone(),
             trace: self.trace.clone(),
-            random: StdRng::seed_from_u64(self.random.random()),
+            rng: StdRng::seed_from_u64(self.rng.random()),
             positions: BTreeMap::new(),
         };
         spawn_local(client.run());
@@ -163,22 +167,22 @@ impl Processes {
     }
 
     async fn start_sdks(&mut self, sdks: usize) -> anyhow::Result<()> {
-        let random = StdRng::seed_from_u64(self.random.random());
-        let address = balancer::start(self.doors.clone(), random).await?;
+        let rng = StdRng::seed_from_u64(self.rng.random());
+        let address = balancer::start(self.endpoints.clone(), rng).await?;
         let (url, modules) =
             (format!("ws://{address}{}", orbweb::gateway::PATH), options::sdk_modules()?);
         let numbers = (self.setup.clients..).filter(|number| self.setup.user(*number).is_none());
         for number in numbers.take(sdks).collect::<Vec<_>>() {
-            let sdk = Sdk {
+            let sdk = SdkClient {
                 number,
-                channels: self.follow(number, None),
-                pace: Duration::from_millis(self.setup.pace_ms),
-                doing: self.doing.subscribe(),
+                channels: self.assign_channels(number, None),
+                publish_interval: Duration::from_millis(self.setup.publish_interval_ms),
+                activity: self.activity.subscribe(),
                 history: self.history.clone(),
                 trace: self.trace.clone(),
-                random: StdRng::seed_from_u64(self.random.random()),
+                rng: StdRng::seed_from_u64(self.rng.random()),
             };
-            self.history.borrow_mut().epochless.insert(number);
+            self.history.borrow_mut().clients_without_epochs.insert(number);
             let (url, modules) = (url.clone(), modules.clone());
             self.sdks.push(spawn_local(async move { sdk.run(&modules, &url).await }));
         }
@@ -187,16 +191,19 @@ impl Processes {
 
     /// Draws the channels of a client. From now on, the client is expected to follow these and its user's
     /// inbox.
-    fn follow(
+    fn assign_channels(
         &mut self,
-        number: history::Client,
+        number: history::ClientId,
         user: Option<&str>,
     ) -> Vec<orbweb::protocol::channel::Channel> {
-        let first = self.random.random_range(0..self.setup.channels);
+        let first = self.rng.random_range(0..self.setup.channels);
         let channels = first..first + self.setup.subscriptions;
         let channels: Vec<_> = channels.map(|channel| self.setup.channel(channel)).collect();
-        let followed = channels.iter().cloned().chain(user.map(inbox));
-        self.history.borrow_mut().expected.extend(followed.map(|channel| (number, channel)));
+        let expected_channels = channels.iter().cloned().chain(user.map(inbox));
+        self.history
+            .borrow_mut()
+            .expected
+            .extend(expected_channels.map(|channel| (number, channel)));
         channels
     }
 }

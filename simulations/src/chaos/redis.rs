@@ -26,8 +26,8 @@ impl RedisClient {
     pub(super) async fn call(&mut self, commands: &[String]) -> anyhow::Result<Vec<Resp>> {
         let mut request = BytesMut::new();
         for command in commands {
-            let words = command.split(' ').map(Resp::bulk).collect();
-            Resp::Array(words).write(RespVersion::Two, &mut request);
+            let arguments = command.split(' ').map(Resp::bulk).collect();
+            Resp::Array(arguments).write(RespVersion::Two, &mut request);
         }
         self.0.get_mut().write_all(&request).await?;
         self.read_replies(commands.len()).await

@@ -5,11 +5,11 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng};
 
-use super::fault::{Amid, Class, Fault, Faults};
-use crate::cluster::conditions::Cut;
+use super::fault::{ConcurrentFault, Fault, FaultClass, RoundFaults};
+use crate::cluster::conditions::Direction;
 
 /// How long clients publish undisturbed before a fault.
-const BUSY_MS: (u64, u64) = (500, 3_000);
+const TRAFFIC_MS: (u64, u64) = (500, 3_000);
 /// The shortest time that a fault lasts.
 const FAULT_MS_MIN: u64 = 300;
 /// The longest time, if clients may be away for so long.
@@ -17,22 +17,22 @@ const FAULT_MS_MAX: u64 = 6_000;
 /// Percentage of packets that a bad network loses.
 const LOSS_PERCENT: (u64, u64) = (1, 20);
 /// Percentage of the time in which a starving node may run.
-const SHARE_PERCENT: (u64, u64) = (10, 40);
+const CPU_SHARE_PERCENT: (u64, u64) = (10, 40);
 /// The share of kills after which the nodes are started again at once.
-const AT_ONCE: f64 = 0.25;
+const IMMEDIATE_RESTART_PROBABILITY: f64 = 0.25;
 /// The share of lasting faults during which something else happens.
-const AMID: f64 = 0.4;
+const CONCURRENT_FAULT_PROBABILITY: f64 = 0.4;
 
 /// One fault, and what comes before it.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
-    pub(super) busy_ms: u64,
-    pub(super) faults: Faults,
+    pub(super) traffic_ms: u64,
+    pub(super) faults: RoundFaults,
 }
 
 /// How many nodes are killed at once.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Kills {
+pub(super) enum KillLimit {
     /// Fewer than there are copies of anything.
     FewerThan(usize),
     /// As many as there are copies. The others may be too few to go on alone, so all are started again at
@@ -42,104 +42,110 @@ pub(super) enum Kills {
 
 /// See the module. Never ends.
 pub(super) struct Schedule {
-    random: StdRng,
-    classes: Vec<Class>,
-    deck: Vec<Class>,
+    rng: StdRng,
+    classes: Vec<FaultClass>,
+    remaining: Vec<FaultClass>,
     nodes: usize,
-    kills: Kills,
+    kill_limit: KillLimit,
     fault_ms_max: u64,
 }
 
 impl Schedule {
     /// A schedule of all classes, or only of those in `only`. `kills` says how many nodes are killed at once,
-    /// and clients may be away for `away_ms`.
+    /// and clients may be away for `offline_ms_max`.
     pub(super) fn new(
         seed: u64,
-        only: &[Class],
-        (nodes, kills): (usize, Kills),
-        away_ms: u64,
+        only: &[FaultClass],
+        (nodes, kill_limit): (usize, KillLimit),
+        offline_ms_max: u64,
     ) -> Self {
-        let classes = if only.is_empty() { Class::value_variants() } else { only };
+        let classes = if only.is_empty() { FaultClass::value_variants() } else { only };
         Self {
-            random: StdRng::seed_from_u64(seed ^ 0xc4a05),
+            rng: StdRng::seed_from_u64(seed ^ 0xc4a05),
             classes: classes.to_vec(),
-            deck: Vec::new(),
+            remaining: Vec::new(),
             nodes,
-            kills,
-            fault_ms_max: FAULT_MS_MAX.min(away_ms),
+            kill_limit,
+            fault_ms_max: FAULT_MS_MAX.min(offline_ms_max),
         }
     }
 
     pub(super) fn next(&mut self) -> Round {
-        if self.deck.is_empty() {
-            self.deck.clone_from(&self.classes);
-            self.deck.shuffle(&mut self.random);
+        if self.remaining.is_empty() {
+            self.remaining.clone_from(&self.classes);
+            self.remaining.shuffle(&mut self.rng);
         }
         // The deck has just been filled, unless there is no class at all.
-        let class = self.deck.pop().unwrap_or(Class::Reconnects);
-        let busy_ms = self.random.random_range(BUSY_MS.0..=BUSY_MS.1);
-        let fault = self.draw(class);
-        let amid = self.draw_amid(&fault);
-        Round { busy_ms, faults: Faults { fault, amid } }
+        let class = self.remaining.pop().unwrap_or(FaultClass::Reconnects);
+        let traffic_ms = self.rng.random_range(TRAFFIC_MS.0..=TRAFFIC_MS.1);
+        let fault = self.generate_fault(class);
+        let concurrent = self.generate_concurrent(&fault);
+        Round { traffic_ms, faults: RoundFaults { fault, concurrent } }
     }
 
     /// Draws what happens during a fault, only from the wanted classes. A second node is killed only if fewer
     /// nodes are killed than there are copies.
-    fn draw_amid(&mut self, fault: &Fault) -> Option<(u64, Amid)> {
-        let ms = fault.lasts()?;
-        let spared = fault.nodes();
-        let victim = self.some_nodes().into_iter().find(|node| !spared.contains(node));
-        let kill = victim.map(|node| Amid::Kill { node });
-        let kill = kill.filter(|_| matches!(self.kills, Kills::FewerThan(copies) if copies > 1));
-        let both = kill.into_iter().chain([Amid::Reconnects]);
-        let both: Vec<_> = both.filter(|amid| self.classes.contains(&amid.class())).collect();
-        let after_ms = self.random.random_range(0..ms);
-        let happens = self.random.random_bool(AMID);
-        let amid = both.choose(&mut self.random).filter(|_| happens)?;
-        Some((after_ms, *amid))
+    fn generate_concurrent(&mut self, fault: &Fault) -> Option<(u64, ConcurrentFault)> {
+        let duration_ms = fault.duration_ms()?;
+        let targets = fault.nodes();
+        let victim = self.shuffled_nodes().into_iter().find(|node| !targets.contains(node));
+        let kill = victim.map(|node| ConcurrentFault::Kill { node });
+        let kill =
+            kill.filter(|_| matches!(self.kill_limit, KillLimit::FewerThan(copies) if copies > 1));
+        let candidates = kill.into_iter().chain([ConcurrentFault::Reconnects]);
+        let candidates: Vec<_> =
+            candidates.filter(|concurrent| self.classes.contains(&concurrent.class())).collect();
+        let delay_ms = self.rng.random_range(0..duration_ms);
+        let happens = self.rng.random_bool(CONCURRENT_FAULT_PROBABILITY);
+        let concurrent = candidates.choose(&mut self.rng).filter(|_| happens)?;
+        Some((delay_ms, *concurrent))
     }
 
-    fn draw(&mut self, class: Class) -> Fault {
-        let nodes = self.some_nodes();
-        let ms = self.random.random_range(FAULT_MS_MIN..=self.fault_ms_max);
-        let random = &mut self.random;
+    fn generate_fault(&mut self, class: FaultClass) -> Fault {
+        let nodes = self.shuffled_nodes();
+        let duration_ms = self.rng.random_range(FAULT_MS_MIN..=self.fault_ms_max);
+        let rng = &mut self.rng;
         let node = nodes[0];
         match class {
-            Class::Kill => match self.kills {
-                Kills::FewerThan(copies) => Fault::Kill {
-                    nodes: nodes[..random.random_range(1..copies)].to_vec(),
-                    at_once: random.random_bool(AT_ONCE),
+            FaultClass::Kill => match self.kill_limit {
+                KillLimit::FewerThan(copies) => Fault::Kill {
+                    nodes: nodes[..rng.random_range(1..copies)].to_vec(),
+                    restart_immediately: rng.random_bool(IMMEDIATE_RESTART_PROBABILITY),
                 },
-                Kills::TooMany(copies) => {
-                    Fault::Kill { nodes: nodes[..copies].to_vec(), at_once: true }
+                KillLimit::TooMany(copies) => {
+                    Fault::Kill { nodes: nodes[..copies].to_vec(), restart_immediately: true }
                 }
             },
-            Class::Pause => Fault::Pause { node, ms },
-            Class::FullCut => Fault::FullCut {
-                part: nodes[..random.random_range(1..=nodes.len() / 2)].to_vec(),
-                ms,
+            FaultClass::Pause => Fault::Pause { node, duration_ms },
+            FaultClass::FullCut => Fault::FullPartition {
+                side: nodes[..rng.random_range(1..=nodes.len() / 2)].to_vec(),
+                duration_ms,
             },
-            Class::PartialCut => Fault::PartialCut { one: node, other: nodes[1], ms },
-            Class::OneWayCut => {
-                let cut = if random.random_bool(0.5) { Cut::Deaf } else { Cut::Mute };
-                Fault::OneWayCut { node, cut, ms }
+            FaultClass::PartialCut => {
+                Fault::PartialPartition { one: node, other: nodes[1], duration_ms }
             }
-            Class::Loss => {
-                Fault::Loss { percent: random.random_range(LOSS_PERCENT.0..=LOSS_PERCENT.1), ms }
+            FaultClass::OneWayCut => {
+                let direction =
+                    if rng.random_bool(0.5) { Direction::Inbound } else { Direction::Outbound };
+                Fault::OneWayPartition { node, direction, duration_ms }
             }
-            Class::Starvation => {
-                let percent = random.random_range(SHARE_PERCENT.0..=SHARE_PERCENT.1);
-                Fault::Starvation { node, percent, ms }
+            FaultClass::Loss => Fault::Loss {
+                percent: rng.random_range(LOSS_PERCENT.0..=LOSS_PERCENT.1),
+                duration_ms,
+            },
+            FaultClass::Starvation => {
+                let percent = rng.random_range(CPU_SHARE_PERCENT.0..=CPU_SHARE_PERCENT.1);
+                Fault::Starvation { node, percent, duration_ms }
             }
-            Class::Files => Fault::Files { node, ms },
-            Class::Reconnects => Fault::Reconnects,
+            FaultClass::Files => Fault::FileExhaustion { node, duration_ms },
+            FaultClass::Reconnects => Fault::Reconnects,
         }
     }
 
     /// All nodes, in random order.
-    fn some_nodes(&mut self) -> Vec<usize> {
+    fn shuffled_nodes(&mut self) -> Vec<usize> {
         let mut nodes: Vec<usize> = (0..self.nodes).collect();
-        nodes.shuffle(&mut self.random);
+        nodes.shuffle(&mut self.rng);
         nodes
     }
 }
@@ -150,52 +156,60 @@ mod tests {
 
     use super::*;
 
-    fn rounds(seed: u64, number: usize) -> Vec<Round> {
-        let mut schedule = Schedule::new(seed, &[], (5, Kills::FewerThan(3)), 6_000);
-        (0..number).map(|_| schedule.next()).collect()
+    fn rounds(seed: u64, count: usize) -> Vec<Round> {
+        let mut schedule = Schedule::new(seed, &[], (5, KillLimit::FewerThan(3)), 6_000);
+        (0..count).map(|_| schedule.next()).collect()
     }
 
     #[test]
     fn one_seed_gives_one_schedule() {
-        let told = |seed| format!("{:?}", rounds(seed, 50));
-        assert_eq!(told(7), told(7));
-        assert_ne!(told(7), told(8));
+        let describe = |seed| format!("{:?}", rounds(seed, 50));
+        assert_eq!(describe(7), describe(7));
+        assert_ne!(describe(7), describe(8));
     }
 
     #[test]
-    fn every_class_comes_before_any_comes_again() {
-        let all = Class::value_variants().len();
-        let first: BTreeSet<Class> =
+    fn every_class_occurs_before_any_repeats() {
+        let all = FaultClass::value_variants().len();
+        let first: BTreeSet<FaultClass> =
             rounds(1, all).iter().map(|round| round.faults.fault.class()).collect();
         assert_eq!(first.len(), all);
     }
 
     #[test]
-    fn as_many_nodes_are_killed_as_is_allowed_and_never_more() {
+    fn kills_reach_the_limit_but_never_exceed_it() {
         let killed = |round: Round| match round.faults.fault {
             Fault::Kill { nodes, .. } => Some(nodes.len()),
             _ => None,
         };
-        let numbers: BTreeSet<usize> = rounds(3, 500).into_iter().filter_map(killed).collect();
-        assert_eq!(numbers, BTreeSet::from([1, 2]));
+        let counts: BTreeSet<usize> = rounds(3, 500).into_iter().filter_map(killed).collect();
+        assert_eq!(counts, BTreeSet::from([1, 2]));
     }
 
     #[test]
-    fn something_else_happens_amid_faults_that_last_to_others_and_of_the_classes_that_are_wanted() {
+    fn concurrent_faults_overlap_the_main_fault_hit_other_nodes_and_use_enabled_classes() {
         let mut kinds = BTreeSet::new();
-        for Round { faults: Faults { fault, amid }, .. } in rounds(4, 1_000) {
-            let Some((after_ms, amid)) = amid else { continue };
-            assert!(fault.lasts().is_some_and(|ms| after_ms < ms), "{fault:?}");
-            if let Amid::Kill { node } = amid {
-                assert!(!fault.nodes().contains(&node), "{fault:?}, {amid:?}");
+        for Round { faults: RoundFaults { fault, concurrent }, .. } in rounds(4, 1_000) {
+            let Some((delay_ms, concurrent)) = concurrent else { continue };
+            assert!(
+                fault.duration_ms().is_some_and(|duration_ms| delay_ms < duration_ms),
+                "{fault:?}"
+            );
+            if let ConcurrentFault::Kill { node } = concurrent {
+                assert!(!fault.nodes().contains(&node), "{fault:?}, {concurrent:?}");
             }
-            kinds.insert((fault.class(), matches!(amid, Amid::Kill { .. })));
+            kinds.insert((fault.class(), matches!(concurrent, ConcurrentFault::Kill { .. })));
         }
-        assert_eq!(kinds.len(), 2 * (Class::value_variants().len() - 2));
-        let only = [Class::Pause, Class::Reconnects];
-        let mut schedule = Schedule::new(4, &only, (5, Kills::FewerThan(3)), 6_000);
-        let amid: Vec<_> = (0..100).filter_map(|_| schedule.next().faults.amid).collect();
-        assert!(!amid.is_empty());
-        assert!(amid.iter().all(|(_, amid)| matches!(amid, Amid::Reconnects)));
+        assert_eq!(kinds.len(), 2 * (FaultClass::value_variants().len() - 2));
+        let only = [FaultClass::Pause, FaultClass::Reconnects];
+        let mut schedule = Schedule::new(4, &only, (5, KillLimit::FewerThan(3)), 6_000);
+        let concurrent: Vec<_> =
+            (0..100).filter_map(|_| schedule.next().faults.concurrent).collect();
+        assert!(!concurrent.is_empty());
+        assert!(
+            concurrent
+                .iter()
+                .all(|(_, concurrent)| matches!(concurrent, ConcurrentFault::Reconnects))
+        );
     }
 }

@@ -18,8 +18,8 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::client::Doing;
-use crate::cluster::history::{self, Seen};
+use crate::cluster::client::Activity;
+use crate::cluster::history::{self, Observation};
 use crate::cluster::trace::Trace;
 
 /// The program that holds one connection of the SDK and speaks JSON lines. The tests on real nodes use it,
@@ -27,19 +27,19 @@ use crate::cluster::trace::Trace;
 const DRIVER: &str = include_str!("../../../tests/e2e/js/driver.js");
 
 /// See the module.
-pub(super) struct Sdk {
-    pub(super) number: history::Client,
+pub(super) struct SdkClient {
+    pub(super) number: history::ClientId,
     pub(super) channels: Vec<Channel>,
     /// The average time between two publications.
-    pub(super) pace: Duration,
-    pub(super) doing: watch::Receiver<Doing>,
-    pub(super) history: history::Shared,
+    pub(super) publish_interval: Duration,
+    pub(super) activity: watch::Receiver<Activity>,
+    pub(super) history: history::SharedHistory,
     pub(super) trace: Trace,
-    pub(super) random: StdRng,
+    pub(super) rng: StdRng,
 }
 
 /// The purpose of a command that waits for its answer.
-enum Asked {
+enum PendingCommand {
     Connect,
     Subscribe(Channel),
     Publish(u64),
@@ -48,7 +48,7 @@ enum Asked {
 
 /// An answer, or (without an id) an event.
 #[derive(Deserialize)]
-struct Said {
+struct DriverMessage {
     id: Option<u64>,
     #[serde(default)]
     result: Value,
@@ -72,7 +72,7 @@ struct Said {
 /// The SDK's process.
 struct Driver {
     _process: Child,
-    input: ChildStdin,
+    stdin: ChildStdin,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
@@ -93,55 +93,55 @@ impl Driver {
             .kill_on_drop(true)
             .spawn()
             .context("node (of nodejs) doesn't start")?;
-        let input = process.stdin.take().context("a pipe to the SDK")?;
-        let output = process.stdout.take().context("a pipe from the SDK")?;
-        Ok(Self { _process: process, input, lines: BufReader::new(output).lines() })
+        let stdin = process.stdin.take().context("a pipe to the SDK")?;
+        let stdout = process.stdout.take().context("a pipe from the SDK")?;
+        Ok(Self { _process: process, stdin, lines: BufReader::new(stdout).lines() })
     }
 }
 
-/// A run of an [`Sdk`].
+/// A run of an [`SdkClient`].
 struct Session {
-    sdk: Sdk,
+    sdk: SdkClient,
     driver: Driver,
-    commands: u64,
-    open: BTreeMap<u64, Asked>,
+    last_command_id: u64,
+    pending: BTreeMap<u64, PendingCommand>,
     positions: BTreeMap<Channel, Position>,
     publish_at: Instant,
     publishing: bool,
     /// How many publications have failed. Between two failures, each was answered before the next was sent.
-    line: u32,
+    failed_publications: u32,
     /// The number of the last request to ask for presence.
-    asked: u64,
+    last_query_round: u64,
 }
 
-impl Sdk {
+impl SdkClient {
     /// Runs until the task is dropped. Returns early only if it can't go on, with the reason.
     pub(super) async fn run(self, modules: &Path, url: &str) -> anyhow::Result<()> {
         let mut session = Session {
             driver: Driver::start(modules)?,
-            commands: 0,
-            open: BTreeMap::new(),
+            last_command_id: 0,
+            pending: BTreeMap::new(),
             positions: BTreeMap::new(),
             publish_at: Instant::now(),
             publishing: false,
-            line: 0,
-            asked: 0,
+            failed_publications: 0,
+            last_query_round: 0,
             sdk: self,
         };
         let connect = json!({ "do": "connect", "url": url, "token": "", "tokens": [] });
-        session.ask(Asked::Connect, connect).await?;
+        session.send_command(PendingCommand::Connect, connect).await?;
         for channel in session.sdk.channels.clone() {
             let subscribe =
                 json!({ "do": "subscribe", "channel": channel.as_str(), "options": {} });
-            session.ask(Asked::Subscribe(channel), subscribe).await?;
+            session.send_command(PendingCommand::Subscribe(channel), subscribe).await?;
         }
         loop {
             // Reading lines is cancel-safe.
             tokio::select! {
                 line = session.driver.lines.next_line() => {
                     let line = line?.context("the SDK's process ended")?;
-                    let said = serde_json::from_str(&line).with_context(|| line.clone())?;
-                    session.hear(said).with_context(|| line)?;
+                    let message = serde_json::from_str(&line).with_context(|| line.clone())?;
+                    session.handle_message(message).with_context(|| line)?;
                 }
                 () = sleep_until(session.publish_at) => session.tick().await?,
             }
@@ -150,28 +150,32 @@ impl Sdk {
 }
 
 impl Session {
-    async fn ask(&mut self, asked: Asked, mut command: Value) -> anyhow::Result<()> {
-        self.commands += 1;
-        command["id"] = json!(self.commands);
-        self.open.insert(self.commands, asked);
+    async fn send_command(
+        &mut self,
+        pending: PendingCommand,
+        mut command: Value,
+    ) -> anyhow::Result<()> {
+        self.last_command_id += 1;
+        command["id"] = json!(self.last_command_id);
+        self.pending.insert(self.last_command_id, pending);
         let line = format!("{command}\n");
-        self.driver.input.write_all(line.as_bytes()).await.context("the SDK's process ended")
+        self.driver.stdin.write_all(line.as_bytes()).await.context("the SDK's process ended")
     }
 
     async fn tick(&mut self) -> anyhow::Result<()> {
-        let pace = self.sdk.pace.as_millis() as u64;
-        let pause = self.sdk.random.random_range(pace / 2..=pace * 3 / 2);
-        self.publish_at = Instant::now() + Duration::from_millis(pause.max(1));
-        let doing = *self.sdk.doing.borrow();
-        match doing {
-            Doing::Publish if !self.publishing && !self.positions.is_empty() => {
+        let interval = self.sdk.publish_interval.as_millis() as u64;
+        let delay = self.sdk.rng.random_range(interval / 2..=interval * 3 / 2);
+        self.publish_at = Instant::now() + Duration::from_millis(delay.max(1));
+        let activity = *self.sdk.activity.borrow();
+        match activity {
+            Activity::Publish if !self.publishing && !self.positions.is_empty() => {
                 self.publish().await
             }
-            Doing::Ask(number) if number != self.asked => {
-                self.asked = number;
+            Activity::Query(number) if number != self.last_query_round => {
+                self.last_query_round = number;
                 for channel in self.sdk.channels.clone() {
                     let presence = json!({ "do": "presence", "channel": channel.as_str() });
-                    self.ask(Asked::Presence(channel), presence).await?;
+                    self.send_command(PendingCommand::Presence(channel), presence).await?;
                 }
                 Ok(())
             }
@@ -181,84 +185,93 @@ impl Session {
 
     async fn publish(&mut self) -> anyhow::Result<()> {
         self.publishing = true;
-        let choice = self.sdk.random.random_range(0..self.sdk.channels.len());
+        let choice = self.sdk.rng.random_range(0..self.sdk.channels.len());
         let channel = self.sdk.channels[choice].clone();
-        let Sdk { number, history, .. } = &self.sdk;
-        let number = history.borrow_mut().send(*number, self.line, channel.clone());
+        let SdkClient { number, history, .. } = &self.sdk;
+        let number =
+            history.borrow_mut().record_send(*number, self.failed_publications, channel.clone());
         let publish = json!({ "do": "publish", "channel": channel.as_str(), "data": number });
-        self.ask(Asked::Publish(number), publish).await
+        self.send_command(PendingCommand::Publish(number), publish).await
     }
 
-    fn hear(&mut self, said: Said) -> anyhow::Result<()> {
-        if let Some(id) = said.id {
-            let asked = self.open.remove(&id).context("an answer to nothing")?;
-            return self.answered(asked, said);
+    fn handle_message(&mut self, message: DriverMessage) -> anyhow::Result<()> {
+        if let Some(id) = message.id {
+            let pending = self.pending.remove(&id).context("an answer to nothing")?;
+            return self.handle_reply(pending, message);
         }
-        match said.kind.as_str() {
+        match message.kind.as_str() {
             "connected" => self.sdk.history.borrow_mut().connections += 1,
-            "subscribed" => self.subscribed(said)?,
-            "publication" => self.received(said)?,
+            "subscribed" => self.handle_subscribed(message)?,
+            "publication" => self.handle_publication(message)?,
             "disconnected" | "unsubscribed" => anyhow::bail!("the SDK gave up"),
             _ => {}
         }
         Ok(())
     }
 
-    fn answered(&mut self, asked: Asked, said: Said) -> anyhow::Result<()> {
-        let (number, failed) = (self.sdk.number, said.error);
-        match (asked, failed) {
-            (Asked::Publish(publication), None) => {
+    fn handle_reply(
+        &mut self,
+        pending: PendingCommand,
+        message: DriverMessage,
+    ) -> anyhow::Result<()> {
+        let (number, failure) = (self.sdk.number, message.error);
+        match (pending, failure) {
+            (PendingCommand::Publish(publication), None) => {
                 self.publishing = false;
-                self.sdk.trace.event(format_args!("publication {publication} acknowledged"));
-                self.sdk.history.borrow_mut().acknowledge(publication);
+                self.sdk.trace.log_verbose(format_args!("publication {publication} acknowledged"));
+                self.sdk.history.borrow_mut().record_ack(publication);
             }
-            (Asked::Publish(publication), Some(error)) => {
+            (PendingCommand::Publish(publication), Some(error)) => {
                 self.publishing = false;
-                self.line += 1;
-                self.sdk.trace.tell(format_args!("publication {publication}: SDK says {error}"));
+                self.failed_publications += 1;
+                self.sdk.trace.log(format_args!("publication {publication}: SDK says {error}"));
             }
-            (Asked::Presence(channel), None) => {
-                let there: BTreeMap<String, String> = serde_json::from_value(said.result)?;
-                let mut users: Vec<String> = there.into_values().collect();
+            (PendingCommand::Presence(channel), None) => {
+                let presence: BTreeMap<String, String> = serde_json::from_value(message.result)?;
+                let mut users: Vec<String> = presence.into_values().collect();
                 users.sort_unstable();
-                self.sdk.history.borrow_mut().present.insert((number, channel), users);
+                self.sdk.history.borrow_mut().presence.insert((number, channel), users);
             }
             // The run asks again.
-            (Asked::Presence(_), Some(_)) => {}
-            (Asked::Connect | Asked::Subscribe(_), None) => {}
-            (Asked::Connect, Some(error)) => anyhow::bail!("the SDK doesn't connect: {error}"),
-            (Asked::Subscribe(channel), Some(error)) => {
+            (PendingCommand::Presence(_), Some(_)) => {}
+            (PendingCommand::Connect | PendingCommand::Subscribe(_), None) => {}
+            (PendingCommand::Connect, Some(error)) => {
+                anyhow::bail!("the SDK doesn't connect: {error}")
+            }
+            (PendingCommand::Subscribe(channel), Some(error)) => {
                 anyhow::bail!("the SDK doesn't get into {channel}: {error}")
             }
         }
         Ok(())
     }
 
-    fn subscribed(&mut self, said: Said) -> anyhow::Result<()> {
-        let channel = Channel::parse(&said.channel)?;
-        let epoch: StreamEpoch = said.epoch.context("no epoch")?.parse()?;
-        let position = Position { epoch, offset: said.offset.context("no offset")? };
+    fn handle_subscribed(&mut self, message: DriverMessage) -> anyhow::Result<()> {
+        let channel = Channel::parse(&message.channel)?;
+        let epoch: StreamEpoch = message.epoch.context("no epoch")?.parse()?;
+        let position = Position { epoch, offset: message.offset.context("no offset")? };
         let mut history = self.sdk.history.borrow_mut();
-        let seen = match (said.was_recovering, said.recovered) {
+        let observation = match (message.was_recovering, message.recovered) {
             (true, true) => {
                 history.resumed += 1;
-                Seen::Continued(position)
+                Observation::Resumed(position)
             }
-            (gap, _) => Seen::Began { position, at_ms: crate::cluster::clock::now_ms(), gap },
+            (gap, _) => {
+                Observation::Started { position, at_ms: crate::cluster::clock::now_ms(), gap }
+            }
         };
-        self.sdk.trace.tell(format_args!("SDK {} in {channel}: {seen:?}", self.sdk.number));
-        history.see(self.sdk.number, &channel, seen);
+        self.sdk.trace.log(format_args!("SDK {} in {channel}: {observation:?}", self.sdk.number));
+        history.observe(self.sdk.number, &channel, observation);
         self.positions.insert(channel, position);
         Ok(())
     }
 
-    fn received(&mut self, said: Said) -> anyhow::Result<()> {
-        let channel = Channel::parse(&said.channel)?;
-        let data = said.data.as_u64().context("a publication that isn't a number")?;
+    fn handle_publication(&mut self, message: DriverMessage) -> anyhow::Result<()> {
+        let channel = Channel::parse(&message.channel)?;
+        let data = message.data.as_u64().context("a publication that isn't a number")?;
         let position = self.positions.get_mut(&channel).context("before it subscribed")?;
-        position.offset = said.offset.context("no offset")?;
-        let seen = Seen::Publication(*position, data);
-        self.sdk.history.borrow_mut().see(self.sdk.number, &channel, seen);
+        position.offset = message.offset.context("no offset")?;
+        let observation = Observation::Publication(*position, data);
+        self.sdk.history.borrow_mut().observe(self.sdk.number, &channel, observation);
         Ok(())
     }
 }

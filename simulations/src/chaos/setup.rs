@@ -5,8 +5,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::hosts::REDIS_PORT;
-use crate::cluster::conditions::Weather;
-use crate::cluster::setup::{KEPT, KEPT_FOR, Setup, TOKEN_KEY};
+use crate::cluster::conditions::NetworkQuality;
+use crate::cluster::setup::{HISTORY_SIZE, HISTORY_TTL, Setup, TOKEN_KEY};
 
 /// The key of the server API, with which the run asks nodes.
 pub(super) const API_KEY: &str = "all-the-threads-lead-here";
@@ -15,29 +15,29 @@ pub(super) const REDIS_PASSWORD: &str = "one-history-for-each-slot";
 
 /// The virtual clients publish only as much as a machine with two cores can bear beside five nodes. A client
 /// that was away for the longest fault must still get all that it missed.
-pub(super) fn draw(seed: u64, partition: Partition) -> Setup {
-    let mut random = StdRng::seed_from_u64(seed ^ 0x5e70);
-    let clients = random.random_range(30..=36);
+pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
+    let mut rng = StdRng::seed_from_u64(seed ^ 0x5e70);
+    let clients = rng.random_range(30..=36);
     Setup {
         nodes: 5,
-        copies: random.random_range(2..=3),
-        slots: 1 << random.random_range(8..=14),
-        shards: random.random_range(1..=2),
+        copies: rng.random_range(2..=3),
+        slots: 1 << rng.random_range(8..=14),
+        shards: rng.random_range(1..=2),
         clients,
         users: clients / 2,
-        channels: random.random_range(12..=16),
-        subscriptions: random.random_range(2..=3),
-        pace_ms: random.random_range(200..=250),
+        channels: rng.random_range(12..=16),
+        subscriptions: rng.random_range(2..=3),
+        publish_interval_ms: rng.random_range(200..=250),
         padding: 0,
-        kept: KEPT,
-        kept_for: KEPT_FOR,
+        history_size: HISTORY_SIZE,
+        history_ttl: HISTORY_TTL,
         attributes: false,
-        disks: None,
+        data_dir: None,
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,
-        skewed: false,
-        strangers: 0,
+        clock_skew: false,
+        foreign_nodes: 0,
         partition,
-        weather: Weather::default(),
+        network_quality: NetworkQuality::default(),
     }
 }
 

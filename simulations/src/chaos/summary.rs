@@ -6,12 +6,12 @@ use std::time::Duration;
 use orbweb::config::Partition;
 use serde::Serialize;
 
-use super::fault::Class;
+use super::fault::FaultClass;
 use super::options;
-use super::processes::Processes;
+use super::processes::ProcessCluster;
 use super::run::Progress;
 use super::values::ValueCounts;
-use crate::checkers::delivered;
+use crate::checkers::delivery;
 use crate::cluster::clock;
 
 /// See the module.
@@ -49,43 +49,44 @@ pub(super) struct Summary {
     /// Operations at the Redis port, in the rounds that passed.
     values: ValueCounts,
     /// The time from the end of a fault (of a kill: from the death) until all agreed.
-    heal_ms: BTreeMap<String, Heal>,
+    heal_ms: BTreeMap<String, RecoveryTimes>,
     failure: Option<String>,
 }
 
 /// The times of all faults of one class.
 #[derive(Serialize)]
-struct Heal {
+struct RecoveryTimes {
     p50: u128,
     p99: u128,
     longest: u128,
 }
 
-impl Heal {
-    fn of(took: &[Duration]) -> Self {
-        let mut ms: Vec<u128> = took.iter().map(Duration::as_millis).collect();
-        ms.sort_unstable();
+impl RecoveryTimes {
+    fn from_samples(samples: &[Duration]) -> Self {
+        let mut sorted_ms: Vec<u128> = samples.iter().map(Duration::as_millis).collect();
+        sorted_ms.sort_unstable();
         // The least value that this percentage of all values doesn't exceed.
-        let at = |percent: usize| {
-            let rank = (ms.len() * percent).div_ceil(100).max(1);
-            ms.get(rank - 1).copied().unwrap_or_default()
+        let percentile = |percent: usize| {
+            let rank = (sorted_ms.len() * percent).div_ceil(100).max(1);
+            sorted_ms.get(rank - 1).copied().unwrap_or_default()
         };
-        Self { p50: at(50), p99: at(99), longest: at(100) }
+        Self { p50: percentile(50), p99: percentile(99), longest: percentile(100) }
     }
 }
 
 impl Summary {
     pub(super) fn new(
         (seed, commit): (u64, String),
-        processes: &Processes,
+        cluster: &ProcessCluster,
         progress: &Progress,
         failure: Option<&str>,
     ) -> Self {
-        let (history, setup) = (processes.history.borrow(), &processes.setup);
+        let (history, setup) = (cluster.history.borrow(), &cluster.setup);
         let (sent, acknowledged) = (history.sent.len(), history.acknowledged());
-        let named = |(class, number): (&Class, &u64)| (class.to_string(), *number);
-        let (faults, amid) = (progress.faults.iter().map(named), progress.amid.iter().map(named));
-        let healed = progress.healed.iter();
+        let by_name = |(class, count): (&FaultClass, &u64)| (class.to_string(), *count);
+        let (faults, concurrent) =
+            (progress.faults.iter().map(by_name), progress.concurrent.iter().map(by_name));
+        let recovery_times = progress.recovery_times.iter();
         Self {
             seed,
             commit,
@@ -95,10 +96,10 @@ impl Summary {
             slots: setup.slots,
             majority: setup.partition == Partition::Majority,
             clients: setup.clients,
-            real_sdk_clients: history.epochless.len(),
+            real_sdk_clients: history.clients_without_epochs.len(),
             rounds: progress.rounds,
             faults: faults.collect(),
-            amid: amid.collect(),
+            amid: concurrent.collect(),
             publications_sent: sent,
             publications_acknowledged: acknowledged,
             publications_refused: history.refused,
@@ -107,10 +108,12 @@ impl Summary {
             connections: history.connections,
             positions_resumed: history.resumed,
             gaps_announced: history.gaps(),
-            lost: delivered::lost(&history),
+            lost: delivery::count_lost(&history),
             duplicates: progress.duplicates,
             values: progress.values.clone(),
-            heal_ms: healed.map(|(class, took)| (class.to_string(), Heal::of(took))).collect(),
+            heal_ms: recovery_times
+                .map(|(class, samples)| (class.to_string(), RecoveryTimes::from_samples(samples)))
+                .collect(),
             failure: failure.map(str::to_owned),
         }
     }
@@ -119,9 +122,9 @@ impl Summary {
 /// The commit that is checked out now.
 pub(super) fn commit() -> String {
     let git = |arguments: &[&str]| {
-        let built = options::target().ok()?;
-        let done = Command::new("git").current_dir(built).args(arguments).output().ok()?;
-        done.status.success().then(|| String::from_utf8_lossy(&done.stdout).trim().to_owned())
+        let target = options::target_directory().ok()?;
+        let output = Command::new("git").current_dir(target).args(arguments).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let Some(commit) = git(&["rev-parse", "HEAD"]) else { return "unknown".to_owned() };
     let changed = git(&["status", "--porcelain", "--untracked-files=no"]);
@@ -133,10 +136,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_few_faults_the_longest_is_as_many_as_ninety_nine_of_a_hundred() {
-        let took: Vec<Duration> = [40, 10, 30, 20].map(Duration::from_millis).to_vec();
-        let Heal { p50, p99, longest } = Heal::of(&took);
+    fn p99_of_few_samples_is_the_maximum() {
+        let samples: Vec<Duration> = [40, 10, 30, 20].map(Duration::from_millis).to_vec();
+        let RecoveryTimes { p50, p99, longest } = RecoveryTimes::from_samples(&samples);
         assert_eq!((p50, p99, longest), (20, 40, 40));
-        assert_eq!(Heal::of(&[]).longest, 0);
+        assert_eq!(RecoveryTimes::from_samples(&[]).longest, 0);
     }
 }

@@ -6,7 +6,7 @@
 mod client;
 mod commands;
 mod observer;
-mod record;
+mod recorder;
 #[cfg(test)]
 mod tests;
 mod workload;
@@ -22,45 +22,45 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::clock;
 use crate::cluster::setup::Setup;
 use client::ValueClient;
-pub(super) use observer::Observer;
-use record::Record;
-pub(super) use record::ValueCounts;
+pub(super) use observer::FaultObserver;
+use recorder::Recorder;
+pub(super) use recorder::ValueCounts;
 use workload::Workload;
 
 /// How many histories of each workload are written at a time. Each has a tag of its own, so a fault of any node is
 /// likely to hit the owner of one and a follower of another.
-const LANES_PER_WORKLOAD: usize = 3;
+const SERIES_PER_WORKLOAD: usize = 3;
 
 /// The clients of values, and what they have recorded in this round.
-pub(super) struct Values {
-    pub(super) observer: Rc<RefCell<Observer>>,
-    record: Rc<RefCell<Record>>,
+pub(super) struct ValueTester {
+    pub(super) observer: Rc<RefCell<FaultObserver>>,
+    recorder: Rc<RefCell<Recorder>>,
     nodes: usize,
     clients: JoinSet<anyhow::Result<()>>,
     stop: CancellationToken,
-    random: StdRng,
+    rng: StdRng,
 }
 
-impl Values {
+impl ValueTester {
     pub(super) fn new(setup: &Setup, seed: u64) -> Self {
         Self {
-            observer: Rc::new(RefCell::new(Observer::new(setup))),
-            record: Rc::default(),
+            observer: Rc::new(RefCell::new(FaultObserver::new(setup))),
+            recorder: Rc::default(),
             nodes: setup.nodes,
             clients: JoinSet::new(),
             stop: CancellationToken::new(),
-            random: StdRng::seed_from_u64(seed ^ 0x7a1e5),
+            rng: StdRng::seed_from_u64(seed ^ 0x7a1e5),
         }
     }
 
     /// Starts a client at each node for each lane. So a slot that doesn't answer holds up no other.
     pub(super) fn start_clients(&mut self) {
         self.stop = CancellationToken::new();
-        for workload in Workload::ALL.repeat(LANES_PER_WORKLOAD) {
-            let lane = self.record.borrow_mut().add_lane(workload);
+        for workload in Workload::ALL.repeat(SERIES_PER_WORKLOAD) {
+            let series = self.recorder.borrow_mut().add_series(workload);
             for node in 0..self.nodes {
-                let random = StdRng::seed_from_u64(self.random.random());
-                self.clients.spawn_local(self.client(node).run(lane, random, self.stop.clone()));
+                let rng = StdRng::seed_from_u64(self.rng.random());
+                self.clients.spawn_local(self.client(node).run(series, rng, self.stop.clone()));
             }
         }
     }
@@ -68,8 +68,8 @@ impl Values {
     /// Waits until each client has ended its last operation.
     pub(super) async fn stop_clients(&mut self) -> anyhow::Result<()> {
         self.stop.cancel();
-        while let Some(ended) = self.clients.join_next().await {
-            ended??;
+        while let Some(result) = self.clients.join_next().await {
+            result??;
         }
         Ok(())
     }
@@ -83,13 +83,13 @@ impl Values {
                 reads = self.client(node).read_all().await;
             }
         }
-        let counts = self.record.borrow_mut().check_round(&self.observer.borrow())?;
-        self.observer.borrow_mut().forget_faults();
+        let counts = self.recorder.borrow_mut().check_round(&self.observer.borrow())?;
+        self.observer.borrow_mut().reset();
         reads.map(|()| counts)
     }
 
     fn client(&self, node: usize) -> ValueClient {
-        ValueClient::new(node, self.record.clone(), self.observer.clone())
+        ValueClient::new(node, self.recorder.clone(), self.observer.clone())
     }
 }
 

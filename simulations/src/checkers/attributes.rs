@@ -5,14 +5,15 @@ use anyhow::ensure;
 use crate::cluster::history::History;
 
 pub(crate) fn check(history: &History) -> anyhow::Result<()> {
-    for (client, kept) in &history.kept {
-        let Some(shown) = kept.shown else {
+    for (client, attribute) in &history.attributes {
+        let Some(read) = attribute.last_read else {
             anyhow::bail!("I1: client {client} is told nothing of its attribute");
         };
-        let (last, unknown) = (kept.last(), shown.is_some_and(|value| kept.is_unknown(value)));
+        let (last, unknown) =
+            (attribute.last_acknowledged(), read.is_some_and(|value| attribute.is_unknown(value)));
         ensure!(
-            shown == last || unknown,
-            "I1: client {client} reads {shown:?}, {last:?} was acknowledged last"
+            read == last || unknown,
+            "I1: client {client} reads {read:?}, {last:?} was acknowledged last"
         );
     }
     Ok(())
@@ -23,16 +24,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_attribute_is_what_was_acknowledged_last_or_unknown() {
+    fn an_attribute_has_the_last_acknowledged_or_an_unknown_write() {
         let mut history = History::default();
-        let kept = history.kept.entry(3).or_default();
+        let attribute = history.attributes.entry(3).or_default();
         for _ in 0..4 {
-            kept.send();
+            attribute.send();
         }
-        kept.acknowledge(1);
-        kept.acknowledge(3);
-        let mut reads = |shown| {
-            history.kept.entry(3).or_default().shown = shown;
+        attribute.acknowledge(1);
+        attribute.acknowledge(3);
+        let mut reads = |read| {
+            history.attributes.entry(3).or_default().last_read = read;
             check(&history).is_ok()
         };
         let nothing = [None, Some(None)].map(&mut reads);

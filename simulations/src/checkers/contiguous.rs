@@ -9,46 +9,50 @@
 use anyhow::ensure;
 use orbweb::protocol::ids::Position;
 
-use crate::cluster::history::{History, Seen};
+use crate::cluster::history::{History, Observation};
 
-pub(crate) fn check(history: &History, split: bool) -> anyhow::Result<()> {
-    for (reader, seen) in &history.seen {
-        let (client, channel) = reader;
-        if split && history.epochless.contains(client) {
+pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> {
+    for (subscription, seen) in &history.observations {
+        let (client, channel) = subscription;
+        if partitioned && history.clients_without_epochs.contains(client) {
             continue;
         }
-        let mut at: Option<Position> = None;
-        let mut further = history.further.contains(reader);
+        let mut current: Option<Position> = None;
+        let mut may_skip = history.possibly_ahead.contains(subscription);
         for (index, event) in seen.iter().enumerate() {
             // The first publication after the rest tells where the client stands.
-            let elsewhere = split || further;
-            further &= event.number().is_none();
+            let may_have_diverged = partitioned || may_skip;
+            may_skip &= event.number().is_none();
             let before = &seen[index.saturating_sub(3)..index];
-            let place = || format!("client {client} in {channel}: {event:?} after {before:?}");
-            at = Some(match (event, at) {
-                (Seen::Began { position, .. }, _) => *position,
-                (Seen::Continued(position), Some(held)) => {
-                    let renamed = position.epoch != held.epoch;
+            let context = || format!("client {client} in {channel}: {event:?} after {before:?}");
+            current = Some(match (event, current) {
+                (Observation::Started { position, .. }, _) => *position,
+                (Observation::Resumed(position), Some(previous)) => {
+                    let is_alias = position.epoch != previous.epoch;
                     // In an inbox the server tells the client where it stands, which may be further than what
                     // it saw elsewhere.
-                    let pushed = elsewhere && channel.inbox_user().is_some();
-                    let ahead = pushed && position.offset > held.offset;
+                    let pushed = may_have_diverged && channel.inbox_user().is_some();
+                    let ahead = pushed && position.offset > previous.offset;
                     // A client that moves to the other part during the split is told the last position of its
                     // line that this part knows. It may see the rest again.
-                    let back = split && position.offset < held.offset;
-                    ensure!(renamed || ahead || back || *position == held, "I3: {}", place());
+                    let back = partitioned && position.offset < previous.offset;
+                    ensure!(
+                        is_alias || ahead || back || *position == previous,
+                        "I3: {}",
+                        context()
+                    );
                     *position
                 }
-                (Seen::Publication(position, _), Some(held)) => {
-                    let other_line = elsewhere && position.epoch != held.epoch;
-                    let next = match elsewhere {
-                        true => position.offset > held.offset,
-                        false => position.offset == held.offset + 1,
+                (Observation::Publication(position, _), Some(previous)) => {
+                    let other_branch = may_have_diverged && position.epoch != previous.epoch;
+                    let next = match may_have_diverged {
+                        true => position.offset > previous.offset,
+                        false => position.offset == previous.offset + 1,
                     };
-                    ensure!(other_line || next, "I3: {}", place());
+                    ensure!(other_branch || next, "I3: {}", context());
                     *position
                 }
-                (_, None) => anyhow::bail!("I3: {}", place()),
+                (_, None) => anyhow::bail!("I3: {}", context()),
             });
         }
     }
@@ -66,39 +70,45 @@ mod tests {
         Position { epoch: StreamEpoch::NONE, offset }
     }
 
-    fn passes(channel: &str, split: bool, continued: u64) -> bool {
+    fn passes(channel: &str, partitioned: bool, continued: u64) -> bool {
         let mut history = History::default();
         let channel = Channel::parse(channel).expect("a name of a few letters");
-        let began = Seen::Began { position: at(4), at_ms: 0, gap: false };
-        for seen in [began, Seen::Publication(at(5), 9), Seen::Continued(at(continued))] {
-            history.see(0, &channel, seen);
+        let subscribed = Observation::Started { position: at(4), at_ms: 0, gap: false };
+        for seen in
+            [subscribed, Observation::Publication(at(5), 9), Observation::Resumed(at(continued))]
+        {
+            history.observe(0, &channel, seen);
         }
-        check(&history, split).is_ok()
+        check(&history, partitioned).is_ok()
     }
 
     #[test]
-    fn where_one_stands_after_a_split_is_learned_by_the_next_that_is_seen() {
+    fn after_a_partition_the_next_event_sets_the_position() {
         let channel = Channel::parse("#u1").expect("a name of a few letters");
-        let rounds = |split: bool, further: &[u64]| {
+        let run_rounds = |partitioned: bool, offsets: &[u64]| {
             let mut history = History::default();
-            history.see(0, &channel, Seen::Began { position: at(4), at_ms: 0, gap: false });
-            history.settle(split);
-            further
-                .iter()
-                .for_each(|offset| history.see(0, &channel, Seen::Publication(at(*offset), 1)));
+            history.observe(
+                0,
+                &channel,
+                Observation::Started { position: at(4), at_ms: 0, gap: false },
+            );
+            history.checkpoint(partitioned);
+            offsets.iter().for_each(|offset| {
+                history.observe(0, &channel, Observation::Publication(at(*offset), 1))
+            });
             let first = check(&history, false).is_ok();
-            history.settle(false);
-            history.see(0, &channel, Seen::Publication(at(99), 1));
+            history.checkpoint(false);
+            history.observe(0, &channel, Observation::Publication(at(99), 1));
             (first, check(&history, false).is_ok())
         };
-        assert_eq!(rounds(true, &[9, 10]), (true, false));
-        assert_eq!(rounds(true, &[9, 11]), (false, false));
-        assert_eq!(rounds(true, &[]), (true, true));
-        assert_eq!(rounds(false, &[9]), (false, false));
+        assert_eq!(run_rounds(true, &[9, 10]), (true, false));
+        assert_eq!(run_rounds(true, &[9, 11]), (false, false));
+        assert_eq!(run_rounds(true, &[]), (true, true));
+        assert_eq!(run_rounds(false, &[9]), (false, false));
         let mut back = History::default();
-        back.see(0, &channel, Seen::Began { position: at(4), at_ms: 0, gap: false });
-        back.settle(true);
-        back.see(0, &channel, Seen::Continued(at(3)));
+        back.observe(0, &channel, Observation::Started { position: at(4), at_ms: 0, gap: false });
+        back.checkpoint(true);
+        back.observe(0, &channel, Observation::Resumed(at(3)));
         assert!(
             check(&back, false).is_err(),
             "once the split is over nobody is told to stand further back"
@@ -106,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn only_after_a_split_one_is_told_to_stand_elsewhere_and_further_only_in_inboxes() {
+    fn a_position_jumps_only_after_a_partition_and_forward_only_in_inboxes() {
         for channel in ["#u1", "chat:1"] {
             assert!(passes(channel, false, 5) && passes(channel, true, 5));
             assert!(!passes(channel, false, 7));

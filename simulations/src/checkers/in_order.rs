@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 
-use crate::cluster::history::{History, Seen};
+use crate::cluster::history::{History, Observation};
 
 pub(crate) fn check(history: &History) -> anyhow::Result<()> {
-    for ((client, channel), seen) in &history.seen {
+    for ((client, channel), seen) in &history.observations {
         let mut last: BTreeMap<_, u64> = BTreeMap::new();
-        for number in seen.iter().filter_map(Seen::number) {
+        for number in seen.iter().filter_map(Observation::number) {
             let Some(sent) = history.sent.get(number as usize) else { continue };
             let before = last.insert((sent.client, sent.connection), number);
             ensure!(

@@ -3,46 +3,47 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use orbweb::protocol::value::{JOB_LENT_MS, LentJob, ValueKey};
+use orbweb::protocol::value::{JOB_LEASE_MS, LeasedJob, ValueKey};
 
-use super::kept::payload;
+use super::durability::parse_payload;
 
 /// All jobs of a run, by their numbers.
 #[derive(Default)]
-pub(crate) struct QueuedJobs {
+pub(crate) struct JobChecker {
     /// When each was acknowledged.
     pub(crate) acknowledged: BTreeMap<u64, u64>,
-    given: BTreeSet<u64>,
+    delivered: BTreeSet<u64>,
     /// When the worker that got a job last had asked for it, and when it got it. An owner that was cut off may bring a job
     /// back under another key.
-    lent: BTreeMap<ValueKey, (u64, u64)>,
+    leases: BTreeMap<ValueKey, (u64, u64)>,
 }
 
-impl QueuedJobs {
-    /// A worker that asked at `asked` gets a job.
-    pub(crate) fn give(
+impl JobChecker {
+    /// A worker that asked at `requested_at` gets a job.
+    pub(crate) fn check_lease(
         &mut self,
-        lent: &LentJob,
-        asked: u64,
+        lease: &LeasedJob,
+        requested_at: u64,
         now: u64,
         strict: bool,
     ) -> anyhow::Result<()> {
-        let job = payload(&lent.bytes)?;
-        self.given.insert(job);
+        let job = parse_payload(&lease.bytes)?;
+        self.delivered.insert(job);
         // A node that was paused may pass on a job whose loan had ended before the other one began.
-        let overlaps =
-            |(other, got): &(u64, u64)| now < other + JOB_LENT_MS && *got < asked + JOB_LENT_MS;
-        let lent = self.lent.insert(lent.key.clone(), (asked, now)).filter(overlaps);
+        let overlaps = |(other, received_at): &(u64, u64)| {
+            now < other + JOB_LEASE_MS && *received_at < requested_at + JOB_LEASE_MS
+        };
+        let lease = self.leases.insert(lease.key.clone(), (requested_at, now)).filter(overlaps);
         ensure!(
-            lent.is_none() || !strict,
-            "I19: job {job} was lent at {lent:?} and is given again"
+            lease.is_none() || !strict,
+            "I19: job {job} was lent at {lease:?} and is given again"
         );
         Ok(())
     }
 
     /// Checks that no job is left, after workers have had time for all.
-    pub(crate) fn check_end(&self) -> anyhow::Result<()> {
-        let lost = self.acknowledged.keys().find(|job| !self.given.contains(job));
+    pub(crate) fn check_final(&self) -> anyhow::Result<()> {
+        let lost = self.acknowledged.keys().find(|job| !self.delivered.contains(job));
         ensure!(lost.is_none(), "I19: job {lost:?} was acknowledged and never given out");
         Ok(())
     }

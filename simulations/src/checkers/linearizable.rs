@@ -96,11 +96,11 @@ impl ValueHistory {
     /// Allows that all values are lost at a time or later. A write that is answered after that time may have run
     /// before it as well, because the memory of its first run is lost, too.
     pub(crate) fn lose_all(&mut self, time: u64) {
-        let is_open = |call: &&Call| {
+        let is_pending = |call: &&Call| {
             call.invoked <= time && call.response().is_some_and(|(returned, _)| returned >= time)
         };
-        let again = |call: &Call| Call { completion: Completion::Unknown, ..call.clone() };
-        let repeated: Vec<Call> = self.calls.iter().filter(is_open).map(again).collect();
+        let as_unknown = |call: &Call| Call { completion: Completion::Unknown, ..call.clone() };
+        let repeated: Vec<Call> = self.calls.iter().filter(is_pending).map(as_unknown).collect();
         self.calls.extend(repeated);
         self.invoke(time, Operation::LoseAll);
     }
@@ -133,7 +133,7 @@ impl fmt::Display for Call {
 
 impl Operation {
     /// Runs the operation on a single copy of the values. This is the specification.
-    fn run(&self, values: &mut Values) -> Response {
+    fn apply(&self, values: &mut Values) -> Response {
         let mut add = |key: Key, amount: i64| {
             let value = values.entry(key).or_default();
             *value += amount;

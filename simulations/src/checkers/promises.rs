@@ -9,12 +9,12 @@ use orbweb::protocol::ids::{Epoch, Incarnation, Slot};
 
 /// All promises, read after every event, and since when each was the highest.
 #[derive(Default)]
-pub(crate) struct Promises {
+pub(crate) struct PromiseChecker {
     /// By node, then by slot.
-    seen: BTreeMap<Incarnation, Vec<Vec<(u64, Epoch)>>>,
+    by_node: BTreeMap<Incarnation, Vec<Vec<(u64, Epoch)>>>,
 }
 
-impl Promises {
+impl PromiseChecker {
     pub(crate) fn check(
         &mut self,
         (node, ownership): (Incarnation, &Ownership),
@@ -23,13 +23,13 @@ impl Promises {
         now: u64,
     ) -> anyhow::Result<()> {
         ensure!(
-            claimed_while.is_none_or(Serving::allowed),
+            claimed_while.is_none_or(Serving::is_allowed),
             "I5: {node:?} claims though it may not serve"
         );
-        let all = self.seen.entry(node).or_insert_with(|| vec![vec![]; slots.into()]);
-        for (slot, seen) in (0..slots).map(Slot).zip(all) {
+        let all = self.by_node.entry(node).or_insert_with(|| vec![vec![]; slots.into()]);
+        for (slot, history) in (0..slots).map(Slot).zip(all) {
             let promised = ownership.promised(slot);
-            let before = seen.last().map_or(Epoch::NONE, |(_, epoch)| *epoch);
+            let before = history.last().map_or(Epoch::NONE, |(_, epoch)| *epoch);
             ensure!(
                 promised >= before,
                 "I5: {node:?} promised {before:?} for {slot:?} and now only {promised:?}"
@@ -39,26 +39,26 @@ impl Promises {
                 "I5: {node:?} owns {slot:?} but promised it to {promised:?}"
             );
             if promised > before {
-                seen.push((now, promised));
+                history.push((now, promised));
             }
         }
         Ok(())
     }
 
     /// The epoch of the last ownership of a slot that a node had.
-    pub(crate) fn last_own(&self, slot: Slot, node: Incarnation) -> Option<Epoch> {
-        let own = self.of(slot, node).iter().filter(|(_, epoch)| epoch.owner == node);
+    pub(crate) fn last_owned_epoch(&self, slot: Slot, node: Incarnation) -> Option<Epoch> {
+        let own = self.slot_history(slot, node).iter().filter(|(_, epoch)| epoch.owner == node);
         own.map(|(_, epoch)| *epoch).next_back()
     }
 
     /// The highest promise that a node had given at a time.
-    pub(crate) fn at(&self, slot: Slot, node: Incarnation, time: u64) -> Epoch {
-        let seen = self.of(slot, node);
-        let until = seen.partition_point(|(at, _)| *at <= time);
-        seen[..until].last().map_or(Epoch::NONE, |(_, epoch)| *epoch)
+    pub(crate) fn promised_at(&self, slot: Slot, node: Incarnation, time: u64) -> Epoch {
+        let history = self.slot_history(slot, node);
+        let until = history.partition_point(|(at, _)| *at <= time);
+        history[..until].last().map_or(Epoch::NONE, |(_, epoch)| *epoch)
     }
 
-    fn of(&self, slot: Slot, node: Incarnation) -> &[(u64, Epoch)] {
-        self.seen.get(&node).and_then(|all| all.get(slot.index())).map_or(&[], |seen| seen)
+    fn slot_history(&self, slot: Slot, node: Incarnation) -> &[(u64, Epoch)] {
+        self.by_node.get(&node).and_then(|all| all.get(slot.index())).map_or(&[], |history| history)
     }
 }

@@ -10,41 +10,42 @@ use orbweb::ownership::stream::READ_LEN_MAX;
 use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::{Epoch, Incarnation, Slot};
 
-use super::promises::Promises;
+use super::promises::PromiseChecker;
 use crate::clients::Clients;
 
 /// How many of the last acknowledged publications are looked for: an answer carries no more than 300.
-const LOOKED_FOR: usize = 40;
+const CHECKED_PUBLICATIONS: usize = 40;
 /// How long an owner relies on a confirmation by another node.
 pub(crate) const LEASE_MS: u64 = 500;
 
 /// A publication that was acknowledged before the question and that the answer lacks.
-pub(crate) fn lacked(
+pub(crate) fn find_missing(
     clients: &Clients,
     channel: &Channel,
     acknowledged: usize,
-    answer: &[u64],
+    response: &[u64],
 ) -> Option<u64> {
     let before = clients.acknowledged.get(channel).map_or(&[][..], |all| &all[..acknowledged]);
     // The answer has only the end of a long stream. Payloads that were sent again may stand late in it. So
     // only payloads that are higher than all in its older half must be there.
-    let long = answer.len() == READ_LEN_MAX;
-    let oldest = answer[answer.len() / 2..].iter().max().filter(|_| long);
-    let looked_for = |payload: &&u64| oldest.is_none_or(|oldest| *payload > oldest);
-    let mut last = before.iter().rev().take(LOOKED_FOR).filter(looked_for);
-    last.find(|payload| !answer.contains(payload)).copied()
+    let is_truncated = response.len() == READ_LEN_MAX;
+    let oldest = response[response.len() / 2..].iter().max().filter(|_| is_truncated);
+    let is_required = |payload: &&u64| oldest.is_none_or(|oldest| *payload > oldest);
+    let mut last = before.iter().rev().take(CHECKED_PUBLICATIONS).filter(is_required);
+    last.find(|payload| !response.contains(payload)).copied()
 }
 
-/// Whether an owner's answer to a question of the time `asked` may lack what was acknowledged under another
+/// Whether an owner's answer to a question of the time `requested_at` may lack what was acknowledged under another
 /// epoch. `others` are the nodes that lived since then and can have confirmed the owner.
-pub(crate) fn may_lack(
-    promises: &Promises,
-    (slot, own, acknowledged_under): (Slot, Epoch, Epoch),
+pub(crate) fn may_be_stale(
+    promises: &PromiseChecker,
+    (slot, own_epoch, acknowledged_epoch): (Slot, Epoch, Epoch),
     mut others: impl Iterator<Item = Incarnation>,
-    asked: u64,
+    requested_at: u64,
 ) -> bool {
-    let leased = asked.saturating_sub(LEASE_MS);
-    // After `leased`, the owner got its lease from a node that had promised nothing higher until then.
-    let mut confirmed = || others.any(|node| promises.at(slot, node, leased) <= own);
-    acknowledged_under < own || acknowledged_under > own && confirmed()
+    let lease_start = requested_at.saturating_sub(LEASE_MS);
+    // After `lease_start`, the owner got its lease from a node that had promised nothing higher until then.
+    let mut confirmed =
+        || others.any(|node| promises.promised_at(slot, node, lease_start) <= own_epoch);
+    acknowledged_epoch < own_epoch || acknowledged_epoch > own_epoch && confirmed()
 }

@@ -13,36 +13,36 @@ pub(crate) const MACHINES: usize = 16;
 /// How long the machine has run when a run begins.
 const UPTIME: Duration = Duration::from_secs(3_600);
 /// When a run begins, since 1970.
-const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+const START_UNIX_TIME: Duration = Duration::from_secs(1_800_000_000);
 
-static BEGAN: OnceLock<Instant> = OnceLock::new();
+static STARTED_AT: OnceLock<Instant> = OnceLock::new();
 /// For each machine: by how many per mille its monotonic clock is fast.
-static FAST: [AtomicI64; MACHINES] = [const { AtomicI64::new(0) }; MACHINES];
+static DRIFT_PER_MILLE: [AtomicI64; MACHINES] = [const { AtomicI64::new(0) }; MACHINES];
 /// For each machine: how many milliseconds its wall clock is ahead.
-static AHEAD: [AtomicI64; MACHINES] = [const { AtomicI64::new(0) }; MACHINES];
+static WALL_OFFSET_MS: [AtomicI64; MACHINES] = [const { AtomicI64::new(0) }; MACHINES];
 /// Clocks are plain functions, so each machine has its own.
 static CLOCKS: [Clocks; MACHINES] = [
-    of::<0>(),
-    of::<1>(),
-    of::<2>(),
-    of::<3>(),
-    of::<4>(),
-    of::<5>(),
-    of::<6>(),
-    of::<7>(),
-    of::<8>(),
-    of::<9>(),
-    of::<10>(),
-    of::<11>(),
-    of::<12>(),
-    of::<13>(),
-    of::<14>(),
-    of::<15>(),
+    machine_clocks::<0>(),
+    machine_clocks::<1>(),
+    machine_clocks::<2>(),
+    machine_clocks::<3>(),
+    machine_clocks::<4>(),
+    machine_clocks::<5>(),
+    machine_clocks::<6>(),
+    machine_clocks::<7>(),
+    machine_clocks::<8>(),
+    machine_clocks::<9>(),
+    machine_clocks::<10>(),
+    machine_clocks::<11>(),
+    machine_clocks::<12>(),
+    machine_clocks::<13>(),
+    machine_clocks::<14>(),
+    machine_clocks::<15>(),
 ];
 
 /// Virtual time since the run began. The first call, on the run's runtime, begins it.
 pub(crate) fn elapsed() -> Duration {
-    BEGAN.get_or_init(Instant::now).elapsed()
+    STARTED_AT.get_or_init(Instant::now).elapsed()
 }
 
 /// The same in milliseconds; virtual time is no finer.
@@ -57,29 +57,30 @@ pub(crate) fn clocks(machine: usize) -> Clocks {
 
 /// Makes a machine's monotonic clock fast by so many per mille, slow if negative. Only before the machine
 /// runs anything, because such a clock doesn't jump.
-pub(crate) fn set_rate(machine: usize, fast_per_mille: i64) {
-    FAST[machine].store(fast_per_mille, Ordering::Relaxed);
+pub(crate) fn set_drift(machine: usize, drift_per_mille: i64) {
+    DRIFT_PER_MILLE[machine].store(drift_per_mille, Ordering::Relaxed);
 }
 
 /// Sets a machine's wall clock so many milliseconds ahead, behind if negative.
-pub(crate) fn set_wall(machine: usize, ahead_ms: i64) {
-    AHEAD[machine].store(ahead_ms, Ordering::Relaxed);
+pub(crate) fn set_wall_offset(machine: usize, offset_ms: i64) {
+    WALL_OFFSET_MS[machine].store(offset_ms, Ordering::Relaxed);
 }
 
-const fn of<const MACHINE: usize>() -> Clocks {
-    Clocks { cores: || monotonic(MACHINE, elapsed()), wall: || wall(MACHINE, elapsed()) }
+const fn machine_clocks<const MACHINE: usize>() -> Clocks {
+    Clocks { monotonic: || monotonic(MACHINE, elapsed()), wall: || wall(MACHINE, elapsed()) }
 }
 
 fn monotonic(machine: usize, elapsed: Duration) -> Millis {
-    let per_mille = 1_000 + FAST[machine].load(Ordering::Relaxed);
-    let shown = elapsed.as_millis() as u64 * per_mille.unsigned_abs() / 1_000;
-    Millis(UPTIME.as_millis() as u64 + shown)
+    let per_mille = 1_000 + DRIFT_PER_MILLE[machine].load(Ordering::Relaxed);
+    let measured = elapsed.as_millis() as u64 * per_mille.unsigned_abs() / 1_000;
+    Millis(UPTIME.as_millis() as u64 + measured)
 }
 
 fn wall(machine: usize, elapsed: Duration) -> Duration {
-    let ahead = AHEAD[machine].load(Ordering::Relaxed);
-    let (right, off) = (EPOCH + elapsed, Duration::from_millis(ahead.unsigned_abs()));
-    if ahead < 0 { right - off } else { right + off }
+    let offset_ms = WALL_OFFSET_MS[machine].load(Ordering::Relaxed);
+    let (exact, offset) =
+        (START_UNIX_TIME + elapsed, Duration::from_millis(offset_ms.unsigned_abs()));
+    if offset_ms < 0 { exact - offset } else { exact + offset }
 }
 
 #[cfg(test)]
@@ -87,13 +88,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_may_be_fast_and_behind_and_no_other_is() {
-        set_rate(3, 100);
-        set_wall(3, -60_000);
+    fn drift_and_offset_affect_only_their_own_machine() {
+        set_drift(3, 100);
+        set_wall_offset(3, -60_000);
         let later = Duration::from_secs(10);
-        let shown = [3, 4]
+        let measured = [3, 4]
             .map(|machine| monotonic(machine, later).since(monotonic(machine, Duration::ZERO)));
-        assert_eq!(shown, [11_000, 10_000]);
+        assert_eq!(measured, [11_000, 10_000]);
         assert_eq!(wall(4, later) - wall(3, later), Duration::from_secs(60));
     }
 }

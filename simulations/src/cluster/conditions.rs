@@ -4,75 +4,75 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Faults that may hit any datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkQuality {
     /// The shortest and the longest time on the way, in milliseconds; at least 1.
     pub(crate) latency_ms: (u64, u64),
     /// Datagrams lost, in 10,000.
     pub(crate) loss: u32,
     /// Datagrams that arrive twice, in 10,000.
-    pub(crate) twice: u32,
+    pub(crate) duplication: u32,
     /// Datagrams that don't wait for earlier ones, in 10,000. They take up to three times as long.
-    pub(crate) overtaking: u32,
+    pub(crate) reordering: u32,
 }
 
-impl Weather {
+impl NetworkQuality {
     /// The worse of both, in each respect.
-    pub(crate) fn or_worse(self, other: Self) -> Self {
-        let ((least, most), (shortest, longest)) = (self.latency_ms, other.latency_ms);
+    pub(crate) fn worst_of(self, other: Self) -> Self {
+        let ((min, max), (other_min, other_max)) = (self.latency_ms, other.latency_ms);
         Self {
-            latency_ms: (least.min(shortest), most.max(longest)),
+            latency_ms: (min.min(other_min), max.max(other_max)),
             loss: self.loss.max(other.loss),
-            twice: self.twice.max(other.twice),
-            overtaking: self.overtaking.max(other.overtaking),
+            duplication: self.duplication.max(other.duplication),
+            reordering: self.reordering.max(other.reordering),
         }
     }
 }
 
 /// From one node's machine to another's, by their numbers.
-pub(crate) type Way = (usize, usize);
+pub(crate) type DirectedLink = (usize, usize);
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Conditions {
-    pub(crate) weather: Weather,
+    pub(crate) quality: NetworkQuality,
     /// The ways on which everything is lost.
-    pub(crate) cuts: BTreeSet<Way>,
+    pub(crate) blocked: BTreeSet<DirectedLink>,
     /// The ways that take longer, and by how many milliseconds.
-    pub(crate) slow: BTreeMap<Way, u64>,
+    pub(crate) extra_latency_ms: BTreeMap<DirectedLink, u64>,
     /// Machines whose sockets stand still. Datagrams to and from them wait, as long as there is room.
-    pub(crate) still: BTreeSet<usize>,
+    pub(crate) stalled: BTreeSet<usize>,
     /// Machines whose processes are stopped. Datagrams to them wait, as long as there is room.
-    pub(crate) stopped: BTreeSet<usize>,
+    pub(crate) paused: BTreeSet<usize>,
 }
 
 impl Conditions {
     /// Only the weather, without faults.
-    pub(crate) fn fair(weather: Weather) -> Self {
-        Self { weather, ..Self::default() }
+    pub(crate) fn without_faults(quality: NetworkQuality) -> Self {
+        Self { quality, ..Self::default() }
     }
 
     /// Cuts the link between two nodes.
-    pub(crate) fn cut_link(&mut self, one: usize, other: usize) {
-        self.cuts.extend([(one, other), (other, one)]);
+    pub(crate) fn block_link(&mut self, one: usize, other: usize) {
+        self.blocked.extend([(one, other), (other, one)]);
     }
 
     /// Makes datagrams between two nodes take so much longer.
-    pub(crate) fn slow_link(&mut self, one: usize, other: usize, more_ms: u64) {
-        for way in [(one, other), (other, one)] {
-            let more = self.slow.entry(way).or_default();
-            *more = more_ms.max(*more);
+    pub(crate) fn slow_link(&mut self, one: usize, other: usize, extra_ms: u64) {
+        for link in [(one, other), (other, one)] {
+            let current = self.extra_latency_ms.entry(link).or_default();
+            *current = extra_ms.max(*current);
         }
     }
 
     /// Cuts a part off from all others.
-    pub(crate) fn cut(&mut self, part: &[usize], all: usize, cut: Cut) {
-        for other in (0..all).filter(|node| !part.contains(node)) {
-            for inside in part.iter().copied() {
-                if !matches!(cut, Cut::Deaf) {
-                    self.cuts.insert((inside, other));
+    pub(crate) fn partition(&mut self, side: &[usize], machines: usize, direction: Direction) {
+        for other in (0..machines).filter(|node| !side.contains(node)) {
+            for inside in side.iter().copied() {
+                if !matches!(direction, Direction::Inbound) {
+                    self.blocked.insert((inside, other));
                 }
-                if !matches!(cut, Cut::Mute) {
-                    self.cuts.insert((other, inside));
+                if !matches!(direction, Direction::Outbound) {
+                    self.blocked.insert((other, inside));
                 }
             }
         }
@@ -81,13 +81,13 @@ impl Conditions {
 
 /// Which datagrams between a part of the cluster and the rest are lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Cut {
+pub(crate) enum Direction {
     /// All.
-    BothWays,
+    Both,
     /// Those to the part.
-    Deaf,
+    Inbound,
     /// Those from it.
-    Mute,
+    Outbound,
 }
 
 #[cfg(test)]
@@ -95,21 +95,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_that_is_cut_off_is_still_whole() {
+    fn a_partition_keeps_the_links_within_each_side() {
         let mut conditions = Conditions::default();
-        conditions.cut(&[0, 2], 4, Cut::BothWays);
-        assert!(!conditions.cuts.contains(&(0, 2)) && !conditions.cuts.contains(&(1, 3)));
-        assert_eq!(conditions.cuts.len(), 8);
-        let mut deaf = Conditions::default();
-        deaf.cut(&[1], 3, Cut::Deaf);
-        assert_eq!(Vec::from_iter(deaf.cuts), [(0, 1), (2, 1)]);
+        conditions.partition(&[0, 2], 4, Direction::Both);
+        assert!(!conditions.blocked.contains(&(0, 2)) && !conditions.blocked.contains(&(1, 3)));
+        assert_eq!(conditions.blocked.len(), 8);
+        let mut inbound = Conditions::default();
+        inbound.partition(&[1], 3, Direction::Inbound);
+        assert_eq!(Vec::from_iter(inbound.blocked), [(0, 1), (2, 1)]);
     }
 
     #[test]
-    fn of_two_weathers_the_worse_counts() {
-        let calm = Weather { latency_ms: (1, 5), loss: 0, twice: 9, overtaking: 0 };
-        let wild = Weather { latency_ms: (2, 20), loss: 300, twice: 0, overtaking: 7 };
-        let both = Weather { latency_ms: (1, 20), loss: 300, twice: 9, overtaking: 7 };
-        assert_eq!(calm.or_worse(wild), both);
+    fn combining_network_qualities_takes_the_worst_of_each_field() {
+        let mild = NetworkQuality { latency_ms: (1, 5), loss: 0, duplication: 9, reordering: 0 };
+        let severe =
+            NetworkQuality { latency_ms: (2, 20), loss: 300, duplication: 0, reordering: 7 };
+        let worst =
+            NetworkQuality { latency_ms: (1, 20), loss: 300, duplication: 9, reordering: 7 };
+        assert_eq!(mild.worst_of(severe), worst);
     }
 }

@@ -9,14 +9,14 @@ use orbweb::protocol::ids::Position;
 use super::clock::now_ms;
 
 /// The time that one tally covers, in milliseconds.
-pub(crate) const TALLY_MS: u64 = 100;
+pub(crate) const BUCKET_MS: u64 = 100;
 
 /// A client of the run, by its number.
-pub(crate) type Client = usize;
+pub(crate) type ClientId = usize;
 
 /// A publication; its number is its payload.
-pub(crate) struct Sent {
-    pub(crate) client: Client,
+pub(crate) struct SentPublication {
+    pub(crate) client: ClientId,
     /// The number of that client's connection.
     pub(crate) connection: u32,
     pub(crate) channel: Channel,
@@ -27,17 +27,17 @@ pub(crate) struct Sent {
 
 /// An event of a channel, as a subscriber saw it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Seen {
+pub(crate) enum Observation {
     /// It follows the channel from here on. Earlier publications don't concern it, or (`gap`) it was told of
     /// a gap.
-    Began { position: Position, at_ms: u64, gap: bool },
+    Started { position: Position, at_ms: u64, gap: bool },
     /// It goes on from its position, which may have another name now.
-    Continued(Position),
+    Resumed(Position),
     /// A publication, with its number.
     Publication(Position, u64),
 }
 
-impl Seen {
+impl Observation {
     /// The publication's number, if it is one.
     pub(crate) fn number(&self) -> Option<u64> {
         match self {
@@ -49,8 +49,8 @@ impl Seen {
     /// The subscriber's position after this.
     fn position(&self) -> Position {
         match self {
-            Self::Began { position, .. }
-            | Self::Continued(position)
+            Self::Started { position, .. }
+            | Self::Resumed(position)
             | Self::Publication(position, _) => *position,
         }
     }
@@ -58,14 +58,14 @@ impl Seen {
 
 /// An attribute that only one client changes: to 1, 2, 3 and so on.
 #[derive(Default, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct AttributeState {
     sent: u64,
     acknowledged: BTreeSet<u64>,
     /// The value when the client last asked for it.
-    pub(crate) shown: Option<Option<u64>>,
+    pub(crate) last_read: Option<Option<u64>>,
 }
 
-impl Kept {
+impl AttributeState {
     /// Returns the next value, which is sent now.
     pub(crate) fn send(&mut self) -> u64 {
         self.sent += 1;
@@ -77,7 +77,7 @@ impl Kept {
     }
 
     /// The last value that is known to be set.
-    pub(crate) fn last(&self) -> Option<u64> {
+    pub(crate) fn last_acknowledged(&self) -> Option<u64> {
         self.acknowledged.last().copied()
     }
 
@@ -87,9 +87,9 @@ impl Kept {
     }
 }
 
-/// Counts of what clients did and saw within [`TALLY_MS`].
+/// Counts of what clients did and saw within [`BUCKET_MS`].
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Tally {
+pub(crate) struct Bucket {
     pub(crate) sent: u32,
     pub(crate) acknowledged: u32,
     pub(crate) refused: u32,
@@ -102,80 +102,90 @@ pub(crate) struct Tally {
 /// See the module.
 #[derive(Default)]
 pub(crate) struct History {
-    /// By time, in steps of [`TALLY_MS`].
-    pub(crate) tallies: Vec<Tally>,
+    /// By time, in steps of [`BUCKET_MS`].
+    pub(crate) buckets: Vec<Bucket>,
     /// The channels that each client must follow.
-    pub(crate) expected: Vec<(Client, Channel)>,
-    pub(crate) sent: Vec<Sent>,
-    pub(crate) seen: BTreeMap<(Client, Channel), Vec<Seen>>,
+    pub(crate) expected: Vec<(ClientId, Channel)>,
+    pub(crate) sent: Vec<SentPublication>,
+    pub(crate) observations: BTreeMap<(ClientId, Channel), Vec<Observation>>,
     /// Clients that may be further in a channel than they were told: they have seen no publication since the
     /// rest after a split.
-    pub(crate) further: BTreeSet<(Client, Channel)>,
+    pub(crate) possibly_ahead: BTreeSet<(ClientId, Channel)>,
     /// The last answer to each client that asked for presence: the user of each connection, in order.
-    pub(crate) present: BTreeMap<(Client, Channel), Vec<String>>,
+    pub(crate) presence: BTreeMap<(ClientId, Channel), Vec<String>>,
     /// The attributes of clients that keep one.
-    pub(crate) kept: BTreeMap<Client, Kept>,
+    pub(crate) attributes: BTreeMap<ClientId, AttributeState>,
     pub(crate) connections: u64,
     pub(crate) resumed: u64,
     pub(crate) refused: u64,
     /// Connections that nodes ended: with a code, or without a word if the client didn't read that in time.
     pub(crate) closed: u64,
     /// Clients of SDKs that tell the offset of a publication, but not its epoch.
-    pub(crate) epochless: BTreeSet<Client>,
+    pub(crate) clients_without_epochs: BTreeSet<ClientId>,
     /// How many of `sent` were over and checked at the last rest.
-    pub(crate) settled: usize,
+    pub(crate) checkpoint_len: usize,
     received_before: usize,
     gaps_before: usize,
 }
 
 /// The history that all clients of a run write.
-pub(crate) type Shared = Rc<RefCell<History>>;
+pub(crate) type SharedHistory = Rc<RefCell<History>>;
 
 impl History {
     /// Counts a connection.
-    pub(crate) fn connect(&mut self) {
+    pub(crate) fn record_connect(&mut self) {
         self.connections += 1;
-        self.tally().connections += 1;
+        self.current_bucket().connections += 1;
     }
 
     /// Notes that a publication is sent. Returns its number.
-    pub(crate) fn send(&mut self, client: Client, connection: u32, channel: Channel) -> u64 {
+    pub(crate) fn record_send(
+        &mut self,
+        client: ClientId,
+        connection: u32,
+        channel: Channel,
+    ) -> u64 {
         let at_ms = now_ms();
-        self.tally().sent += 1;
-        self.sent.push(Sent { client, connection, channel, at_ms, acknowledged: false });
+        self.current_bucket().sent += 1;
+        self.sent.push(SentPublication { client, connection, channel, at_ms, acknowledged: false });
         self.sent.len() as u64 - 1
     }
 
-    pub(crate) fn acknowledge(&mut self, number: u64) {
+    pub(crate) fn record_ack(&mut self, number: u64) {
         self.sent[number as usize].acknowledged = true;
-        self.tally().acknowledged += 1;
+        self.current_bucket().acknowledged += 1;
     }
 
     /// Counts a refused publication.
-    pub(crate) fn refuse(&mut self) {
+    pub(crate) fn record_refusal(&mut self) {
         self.refused += 1;
-        self.tally().refused += 1;
+        self.current_bucket().refused += 1;
     }
 
-    pub(crate) fn see(&mut self, client: Client, channel: &Channel, seen: Seen) {
-        let tally = self.tally();
-        match seen {
-            Seen::Publication(..) => tally.received += 1,
-            Seen::Continued(_) => {
-                tally.resumed += 1;
+    pub(crate) fn observe(
+        &mut self,
+        client: ClientId,
+        channel: &Channel,
+        observation: Observation,
+    ) {
+        let bucket = self.current_bucket();
+        match observation {
+            Observation::Publication(..) => bucket.received += 1,
+            Observation::Resumed(_) => {
+                bucket.resumed += 1;
                 self.resumed += 1;
             }
-            Seen::Began { gap, .. } => tally.gaps += u32::from(gap),
+            Observation::Started { gap, .. } => bucket.gaps += u32::from(gap),
         }
-        self.seen.entry((client, channel.clone())).or_default().push(seen);
+        self.observations.entry((client, channel.clone())).or_default().push(observation);
     }
 
     /// The tally of the current time.
-    fn tally(&mut self) -> &mut Tally {
-        let now = (now_ms() / TALLY_MS) as usize;
-        let most = self.tallies.len().max(now + 1);
-        self.tallies.resize(most, Tally::default());
-        &mut self.tallies[now]
+    fn current_bucket(&mut self) -> &mut Bucket {
+        let now = (now_ms() / BUCKET_MS) as usize;
+        let len = self.buckets.len().max(now + 1);
+        self.buckets.resize(len, Bucket::default());
+        &mut self.buckets[now]
     }
 
     pub(crate) fn acknowledged(&self) -> usize {
@@ -184,49 +194,52 @@ impl History {
 
     /// How many publications arrived at subscribers.
     pub(crate) fn received(&self) -> usize {
-        let seen = |seen: &Vec<Seen>| seen.iter().filter_map(Seen::number).count();
-        self.received_before + self.seen.values().map(seen).sum::<usize>()
+        let observed =
+            |observed: &Vec<Observation>| observed.iter().filter_map(Observation::number).count();
+        self.received_before + self.observations.values().map(observed).sum::<usize>()
     }
 
     /// How often a subscriber was told of a gap.
     pub(crate) fn gaps(&self) -> usize {
-        let gaps = |seen: &&Seen| matches!(seen, Seen::Began { gap: true, .. });
-        let seen = |seen: &Vec<Seen>| seen.iter().filter(gaps).count();
-        self.gaps_before + self.seen.values().map(seen).sum::<usize>()
+        let gaps =
+            |observed: &&Observation| matches!(observed, Observation::Started { gap: true, .. });
+        let observed = |observed: &Vec<Observation>| observed.iter().filter(gaps).count();
+        self.gaps_before + self.observations.values().map(observed).sum::<usize>()
     }
 
     /// Forgets what clients were told when they asked.
-    pub(crate) fn ask_again(&mut self) {
-        self.present.clear();
-        self.kept.values_mut().for_each(|kept| kept.shown = None);
+    pub(crate) fn clear_query_results(&mut self) {
+        self.presence.clear();
+        self.attributes.values_mut().for_each(|attribute| attribute.last_read = None);
     }
 
     /// How many publications came again since the last rest.
     pub(crate) fn duplicates(&self) -> usize {
-        let again = |seen: &Vec<Seen>| {
-            let numbers: Vec<u64> = seen.iter().filter_map(Seen::number).collect();
-            let late = |number: &&u64| **number < self.settled as u64;
-            let fresh: BTreeSet<&u64> = numbers.iter().filter(|number| !late(number)).collect();
-            numbers.len() - fresh.len()
+        let count_duplicates = |observed: &Vec<Observation>| {
+            let numbers: Vec<u64> = observed.iter().filter_map(Observation::number).collect();
+            let is_before_checkpoint = |number: &&u64| **number < self.checkpoint_len as u64;
+            let distinct: BTreeSet<&u64> =
+                numbers.iter().filter(|number| !is_before_checkpoint(number)).collect();
+            numbers.len() - distinct.len()
         };
-        self.seen.values().map(again).sum()
+        self.observations.values().map(count_duplicates).sum()
     }
 
     /// Called when all clients rest and what they saw is checked: forgets all of that except their last
-    /// positions. Nothing that was sent so far may come from now on. After a `split`, a client may be further
+    /// positions. Nothing that was sent so far may come from now on. After a `partitioned`, a client may be further
     /// than it was told, and learns it from what it sees next.
-    pub(crate) fn settle(&mut self, split: bool) {
+    pub(crate) fn checkpoint(&mut self, partitioned: bool) {
         (self.received_before, self.gaps_before) = (self.received(), self.gaps());
-        self.settled = self.sent.len();
+        self.checkpoint_len = self.sent.len();
         let at_ms = now_ms();
-        for (reader, seen) in &mut self.seen {
-            let Some(last) = seen.last() else { continue };
-            if split {
-                self.further.insert(reader.clone());
-            } else if seen.iter().any(|seen| seen.number().is_some()) {
-                self.further.remove(reader);
+        for (subscription, observed) in &mut self.observations {
+            let Some(last) = observed.last() else { continue };
+            if partitioned {
+                self.possibly_ahead.insert(subscription.clone());
+            } else if observed.iter().any(|observed| observed.number().is_some()) {
+                self.possibly_ahead.remove(subscription);
             }
-            *seen = vec![Seen::Began { position: last.position(), at_ms, gap: false }];
+            *observed = vec![Observation::Started { position: last.position(), at_ms, gap: false }];
         }
     }
 }

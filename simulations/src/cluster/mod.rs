@@ -1,33 +1,33 @@
 //! Whole nodes: the shipped start-up with its gossip, links and gateway, and virtual clients, all on one
 //! thread under a paused clock. A scenario starts such a cluster, does something to it, and lets it rest.
 //!
-//! In reading order: [`setup`] draws the sizes. [`network`] and [`port`] carry datagrams as [`conditions`]
-//! says. [`clock`] tells the time, [`brake`] lets nodes stand still, and [`disks`] keep what they hold. [`doors`],
-//! [`client`] and [`wire`] are the clients' side. [`history`] has what clients saw, and [`story`] what nodes did. [`faults`] has what
-//! is done to the cluster, and [`guests`] the nodes that don't belong to it. [`rest`] waits until all is well
-//! again. [`plan`] is the plan of a swarm, [`course`] identifies a run, [`run`] gives its verdict, and
+//! In reading order: [`setup`] draws the sizes. [`network`] and [`udp_socket`] carry datagrams as [`conditions`]
+//! says. [`clock`] tells the time, [`pause_switch`] lets nodes stand still, and [`disks`] keep what they hold. [`endpoints`],
+//! [`client`] and [`websocket`] are the clients' side. [`history`] has what clients saw, and [`event_log`] what nodes did. [`faults`] has what
+//! is done to the cluster, and [`foreign_nodes`] the nodes that don't belong to it. [`convergence`] waits until all is well
+//! again. [`plan`] is the plan of a swarm, [`run_spec`] identifies a run, [`run`] gives its verdict, and
 //! [`report`] draws it.
-mod brake;
 pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod conditions;
-pub(crate) mod course;
+pub(crate) mod convergence;
 pub(crate) mod disks;
-pub(crate) mod doors;
+pub(crate) mod endpoints;
+pub(crate) mod event_log;
 mod faults;
-mod guests;
+mod foreign_nodes;
 pub(crate) mod history;
 pub(crate) mod network;
+mod pause_switch;
 pub(crate) mod plan;
-mod port;
 mod report;
-pub(crate) mod rest;
 pub(crate) mod run;
+pub(crate) mod run_spec;
 pub(crate) mod scenarios;
 pub(crate) mod setup;
-pub(crate) mod story;
 pub(crate) mod trace;
-pub(crate) mod wire;
+mod udp_socket;
+pub(crate) mod websocket;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use orbweb::api::{NodeFacts, NodeRef};
+use orbweb::api::{NodeContext, NodeRef};
 use orbweb::config::Config;
 use orbweb::data_dir::DataDirError;
 use orbweb::gateway::Threads;
@@ -49,38 +49,38 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use brake::Brake;
-use client::{Client, Doing, Sdk};
+use client::{Activity, Client, Sdk};
 use conditions::Conditions;
 use disks::Disks;
-use doors::MemoryDoors;
+use endpoints::MemoryEndpoints;
+use event_log::{EventLog, RunEvent};
 use network::Network;
-use setup::{Setup, client_address, inbox, mesh_address, name};
-use story::{Mark, Story};
+use pause_switch::PauseSwitch;
+use setup::{Setup, client_address, inbox, mesh_address, node_name};
 use trace::Trace;
 
 /// How many clients may wait at a node's listener.
-const BACKLOG: usize = 64;
+const ACCEPT_BACKLOG: usize = 64;
 /// How long the tasks of a killed node may take to end. Nothing reaches them any more.
-const BURIAL: Duration = Duration::from_millis(50);
+const KILL_TIMEOUT: Duration = Duration::from_millis(50);
 /// When a view has lasted this long, a node takes it for the stable membership.
-pub(crate) const SETTLED: Duration = Duration::from_secs(11);
+pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(11);
 /// The age that a node's report of its slots can have.
-const STATUS_LATE: Duration = Duration::from_millis(250);
+const STATUS_LAG: Duration = Duration::from_millis(250);
 /// How long a node may take to see that another is gone or leaves.
-const NOTICED: Duration = Duration::from_secs(3);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node may take to leave.
-const DRAIN: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node that is leaving.
-pub(crate) struct Leaving {
+pub(crate) struct DrainingNode {
     node: usize,
     task: JoinHandle<Result<(), DataDirError>>,
 }
 
-impl Leaving {
+impl DrainingNode {
     /// Whether it has left.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.task.is_finished()
     }
 }
@@ -92,55 +92,55 @@ type Nodes = Rc<RefCell<BTreeMap<usize, Node<MemoryListener>>>>;
 pub(crate) struct Cluster {
     pub(crate) setup: Setup,
     network: Network,
-    pub(crate) history: history::Shared,
+    pub(crate) history: history::SharedHistory,
     pub(crate) trace: Trace,
-    pub(crate) story: Story,
-    pub(crate) random: StdRng,
+    pub(crate) event_log: EventLog,
+    pub(crate) rng: StdRng,
     nodes: Nodes,
-    doors: MemoryDoors,
+    endpoints: MemoryEndpoints,
     disks: RefCell<Disks>,
     /// The brakes of nodes, by machine.
-    brakes: RefCell<BTreeMap<usize, Brake>>,
+    pause_switches: RefCell<BTreeMap<usize, PauseSwitch>>,
     /// The nodes that stand still.
-    stopped: watch::Sender<BTreeSet<usize>>,
+    paused_nodes: watch::Sender<BTreeSet<usize>>,
     /// Nodes of another cluster, by machine.
-    strangers: BTreeMap<usize, guests::Stranger>,
-    doing: watch::Sender<Doing>,
+    foreign_nodes: BTreeMap<usize, foreign_nodes::ForeignNode>,
+    activity: watch::Sender<Activity>,
     /// The clients that neither read nor send.
-    still: watch::Sender<BTreeSet<history::Client>>,
+    stalled_clients: watch::Sender<BTreeSet<history::ClientId>>,
 }
 
 impl Cluster {
     pub(crate) fn new(seed: u64, setup: Setup, trace: Trace) -> Self {
-        let fair = Conditions::fair(setup.weather);
-        let network = Network::new(seed, fair, trace.clone());
+        let conditions = Conditions::without_faults(setup.network_quality);
+        let network = Network::new(seed, conditions, trace.clone());
         Self {
             network,
-            history: history::Shared::default(),
+            history: history::SharedHistory::default(),
             trace,
-            story: Story::default(),
-            random: StdRng::seed_from_u64(seed),
+            event_log: EventLog::default(),
+            rng: StdRng::seed_from_u64(seed),
             nodes: Nodes::default(),
-            doors: MemoryDoors::default(),
+            endpoints: MemoryEndpoints::default(),
             disks: RefCell::new(Disks::new(seed)),
-            brakes: RefCell::default(),
-            stopped: watch::Sender::default(),
-            strangers: BTreeMap::new(),
-            doing: watch::Sender::new(Doing::Publish),
-            still: watch::Sender::default(),
+            pause_switches: RefCell::default(),
+            paused_nodes: watch::Sender::default(),
+            foreign_nodes: BTreeMap::new(),
+            activity: watch::Sender::new(Activity::Publish),
+            stalled_clients: watch::Sender::default(),
             setup,
         }
     }
 
     /// Starts all nodes, the first as a cluster of its own, and the clients when all are ready.
     pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
-        if self.setup.skewed {
+        if self.setup.clock_skew {
             self.skew_clocks();
         }
         for node in 0..self.setup.nodes {
             self.start_node(node, node > 0).await?;
         }
-        self.ready().await?;
+        self.wait_until_ready().await?;
         for number in 0..self.setup.clients {
             self.start_client(number)?;
         }
@@ -150,11 +150,11 @@ impl Cluster {
     /// Starts a node that isn't running.
     pub(crate) async fn start_node(&mut self, node: usize, join: bool) -> anyhow::Result<()> {
         let (started, dialer) = self.launch(node, self.setup.config(node, join)).await?;
-        let gone = self.doors.open(node, dialer);
-        self.trace.tell(format_args!("node {} started", name(node)));
-        self.story.tell(Mark::Started(node));
-        let (watched, tellers) = (self.nodes.clone(), (self.trace.clone(), self.story.clone()));
-        spawn_local(story::watch((node, watched), started.facts(), gone, tellers));
+        let closed = self.endpoints.open(node, dialer);
+        self.trace.log(format_args!("node {} started", node_name(node)));
+        self.event_log.record(RunEvent::Started(node));
+        let (nodes, logs) = (self.nodes.clone(), (self.trace.clone(), self.event_log.clone()));
+        spawn_local(event_log::watch((node, nodes), started.context(), closed, logs));
         self.nodes.borrow_mut().insert(node, started);
         Ok(())
     }
@@ -165,55 +165,58 @@ impl Cluster {
         machine: usize,
         config: Config,
     ) -> anyhow::Result<(Node<MemoryListener>, MemoryDialer)> {
-        let (listener, dialer) = MemoryListener::bind(BACKLOG);
-        let brake = Brake::default();
+        let (listener, dialer) = MemoryListener::bind(ACCEPT_BACKLOG);
+        let pause_switch = PauseSwitch::default();
         let mesh = MeshSockets {
             socket: Arc::new(self.network.bind(mesh_address(machine))),
-            runtime: brake.runtime(),
-            lifelines: None,
+            runtime: pause_switch.runtime(),
+            liveness_listener: None,
             advertise: mesh_address(machine),
             versions: self.setup.versions.clone(),
         };
         let environment = Environment {
             listener,
             admin: None,
-            bound: client_address(machine),
+            local_address: client_address(machine),
             mesh: Some(mesh),
-            files: usize::MAX,
+            client_files_max: usize::MAX,
             clocks: clock::clocks(machine),
             threads: Threads::Shared,
-            tasks: brake.tasks(),
-            storage: self.disks.borrow_mut().of(machine),
+            tasks: pause_switch.tasks(),
+            storage: self.disks.borrow_mut().attach(machine),
         };
-        self.brakes.borrow_mut().insert(machine, brake);
-        self.change(|conditions| _ = conditions.stopped.remove(&machine));
+        self.pause_switches.borrow_mut().insert(machine, pause_switch);
+        self.update_conditions(|conditions| _ = conditions.paused.remove(&machine));
         let started = Node::start(config, environment).await.context("a node doesn't start")?;
         Ok((started, dialer))
     }
 
-    fn start_client(&mut self, number: history::Client) -> anyhow::Result<()> {
-        let first = self.random.random_range(0..self.setup.channels);
+    fn start_client(&mut self, number: history::ClientId) -> anyhow::Result<()> {
+        let first = self.rng.random_range(0..self.setup.channels);
         let channels = first..first + self.setup.subscriptions;
         let channels: Vec<_> = channels.map(|channel| self.setup.channel(channel)).collect();
         let user = self.setup.user(number);
-        let followed = channels.iter().cloned().chain(user.as_deref().map(inbox));
-        self.history.borrow_mut().expected.extend(followed.map(|channel| (number, channel)));
+        let expected_channels = channels.iter().cloned().chain(user.as_deref().map(inbox));
+        self.history
+            .borrow_mut()
+            .expected
+            .extend(expected_channels.map(|channel| (number, channel)));
         let client = Client {
             number,
-            sdk: if self.random.random_bool(0.5) { Sdk::JavaScript } else { Sdk::Other },
+            sdk: if self.rng.random_bool(0.5) { Sdk::JavaScript } else { Sdk::Other },
             token: user.as_deref().map(Setup::token).transpose()?,
             channels,
-            home: Some(number % self.setup.nodes),
-            pace: Duration::from_millis(self.setup.pace_ms),
+            first_node: Some(number % self.setup.nodes),
+            publish_interval: Duration::from_millis(self.setup.publish_interval_ms),
             padding: self.setup.padding,
-            keeps: self.setup.attributes && user.is_some(),
-            doors: self.doors.clone(),
-            doing: self.doing.subscribe(),
-            still: self.still.subscribe(),
-            stopped: self.stopped.subscribe(),
+            sets_attribute: self.setup.attributes && user.is_some(),
+            endpoints: self.endpoints.clone(),
+            activity: self.activity.subscribe(),
+            stalled_clients: self.stalled_clients.subscribe(),
+            paused_nodes: self.paused_nodes.subscribe(),
             history: self.history.clone(),
             trace: self.trace.clone(),
-            random: StdRng::seed_from_u64(self.random.random()),
+            rng: StdRng::seed_from_u64(self.rng.random()),
             positions: BTreeMap::new(),
         };
         spawn_local(client.run());
@@ -222,88 +225,96 @@ impl Cluster {
 
     /// A node's machine loses its power.
     pub(crate) fn kill(&mut self, node: usize) -> anyhow::Result<()> {
-        let killed = self.take(node)?;
+        let killed = self.remove_running(node)?;
         self.power_off(node);
         // Its tasks may go on for a moment, but no other node hears of it.
-        spawn_local(killed.stop(BURIAL));
+        spawn_local(killed.stop(KILL_TIMEOUT));
         Ok(())
     }
 
     /// Kills a node in the same way. Returns how many slots it claimed at that moment.
     pub(crate) async fn kill_claimant(&mut self, node: usize) -> anyhow::Result<u32> {
-        let killed = self.take(node)?;
+        let killed = self.remove_running(node)?;
         self.power_off(node);
         // It gets no answers any more, so a little later it still reports what it was doing.
-        sleep(STATUS_LATE).await;
-        let claiming = killed.facts().report().slots_claiming;
-        self.trace.tell(format_args!("node {} was claiming {claiming} slots", name(node)));
-        spawn_local(killed.stop(BURIAL));
+        sleep(STATUS_LAG).await;
+        let claiming = killed.context().report().slots_claiming;
+        self.trace.log(format_args!("node {} was claiming {claiming} slots", node_name(node)));
+        spawn_local(killed.stop(KILL_TIMEOUT));
         Ok(claiming)
     }
 
     /// How many slots a node owns or claims.
-    pub(crate) fn slots_of(&self, node: usize) -> anyhow::Result<u32> {
+    pub(crate) fn slot_count(&self, node: usize) -> anyhow::Result<u32> {
         let nodes = self.nodes.borrow();
-        let running = nodes.get(&node).with_context(|| format!("{} doesn't run", name(node)))?;
-        let report = running.facts().report();
+        let running =
+            nodes.get(&node).with_context(|| format!("{} doesn't run", node_name(node)))?;
+        let report = running.context().report();
         Ok(report.slots_owned + report.slots_claiming)
     }
 
     /// Takes a node out of those that run.
-    fn take(&mut self, node: usize) -> anyhow::Result<Node<MemoryListener>> {
-        self.nodes.borrow_mut().remove(&node).with_context(|| format!("{} doesn't run", name(node)))
+    fn remove_running(&mut self, node: usize) -> anyhow::Result<Node<MemoryListener>> {
+        self.nodes
+            .borrow_mut()
+            .remove(&node)
+            .with_context(|| format!("{} doesn't run", node_name(node)))
     }
 
     /// From now on, nothing comes from a node, and nothing reaches it.
     fn power_off(&self, node: usize) {
-        self.network.unplug(mesh_address(node));
-        self.doors.shut(node);
+        self.network.unbind(mesh_address(node));
+        self.endpoints.close(node);
         self.disks.borrow_mut().lose_power(node);
-        self.trace.tell(format_args!("node {} killed", name(node)));
-        self.story.tell(Mark::Killed(node));
+        self.trace.log(format_args!("node {} killed", node_name(node)));
+        self.event_log.record(RunEvent::Killed(node));
     }
 
     /// A node leaves as `orbweb` does on a signal.
     pub(crate) async fn drain(&mut self, node: usize) -> anyhow::Result<()> {
-        let leaving = self.begin_drain(node)?;
-        self.end_drain(leaving).await
+        let draining = self.begin_drain(node)?;
+        self.finish_drain(draining).await
     }
 
     /// A node begins to leave.
-    pub(crate) fn begin_drain(&mut self, node: usize) -> anyhow::Result<Leaving> {
-        let leaving = self.take(node)?;
-        self.trace.tell(format_args!("node {} leaves", name(node)));
-        self.story.tell(Mark::Leaves(node));
-        Ok(Leaving { node, task: spawn_local(leaving.drain(DRAIN)) })
+    pub(crate) fn begin_drain(&mut self, node: usize) -> anyhow::Result<DrainingNode> {
+        let draining = self.remove_running(node)?;
+        self.trace.log(format_args!("node {} leaves", node_name(node)));
+        self.event_log.record(RunEvent::Draining(node));
+        Ok(DrainingNode { node, task: spawn_local(draining.drain(DRAIN_TIMEOUT)) })
     }
 
     /// Waits until a node has left.
-    pub(crate) async fn end_drain(&self, leaving: Leaving) -> anyhow::Result<()> {
-        let Leaving { node, task } = leaving;
+    pub(crate) async fn finish_drain(&self, draining: DrainingNode) -> anyhow::Result<()> {
+        let DrainingNode { node, task } = draining;
         if let Err(error) = task.await.context("a leaving node fails")? {
-            self.trace.tell(format_args!("node {} leaves, and {error}", name(node)));
+            self.trace.log(format_args!("node {} leaves, and {error}", node_name(node)));
         }
-        self.doors.shut(node);
-        self.network.unplug(mesh_address(node));
-        self.trace.tell(format_args!("node {} left", name(node)));
-        self.story.tell(Mark::Left(node));
+        self.endpoints.close(node);
+        self.network.unbind(mesh_address(node));
+        self.trace.log(format_args!("node {} left", node_name(node)));
+        self.event_log.record(RunEvent::Left(node));
         Ok(())
     }
 
     /// A leaving node's machine loses its power. Returns whether it was still leaving.
-    pub(crate) fn kill_leaving(&self, leaving: &Leaving) -> bool {
-        let amid = !leaving.is_over();
-        self.power_off(leaving.node);
-        amid
+    pub(crate) fn kill_draining(&self, draining: &DrainingNode) -> bool {
+        let was_draining = !draining.is_finished();
+        self.power_off(draining.node);
+        was_draining
     }
 
     /// Waits until a node's view changes.
-    pub(crate) async fn view_changes(&self, node: usize) -> anyhow::Result<()> {
-        let facts = self.facts(node)?;
-        let before = facts.report().view_hash;
-        let deadline = Instant::now() + NOTICED;
-        while facts.report().view_hash == before {
-            ensure!(Instant::now() < deadline, "{} notices nothing in {NOTICED:?}", name(node));
+    pub(crate) async fn wait_for_view_change(&self, node: usize) -> anyhow::Result<()> {
+        let context = self.node_context(node)?;
+        let before = context.report().view_hash;
+        let deadline = Instant::now() + DETECTION_TIMEOUT;
+        while context.report().view_hash == before {
+            ensure!(
+                Instant::now() < deadline,
+                "{} notices nothing in {DETECTION_TIMEOUT:?}",
+                node_name(node)
+            );
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())
@@ -314,43 +325,46 @@ impl Cluster {
         self.nodes.borrow().keys().copied().collect()
     }
 
-    pub(crate) fn facts(&self, node: usize) -> anyhow::Result<Arc<dyn NodeFacts>> {
+    pub(crate) fn node_context(&self, node: usize) -> anyhow::Result<Arc<dyn NodeContext>> {
         let nodes = self.nodes.borrow();
-        Ok(nodes.get(&node).context("asked a node that doesn't run")?.facts())
+        Ok(nodes.get(&node).context("asked a node that doesn't run")?.context())
     }
 
     /// The slots that a node owns.
-    pub(crate) fn owned(&self, node: usize) -> anyhow::Result<Vec<SlotRange>> {
+    pub(crate) fn owned_slots(&self, node: usize) -> anyhow::Result<Vec<SlotRange>> {
         let nodes = self.nodes.borrow();
-        Ok(nodes.get(&node).context("asked a node that doesn't run")?.owned())
+        Ok(nodes.get(&node).context("asked a node that doesn't run")?.owned_slots())
     }
 
     /// The owner of a channel, as the first running node sees it.
     pub(crate) async fn owner_of(&self, channel: &str) -> anyhow::Result<usize> {
-        Ok(self.owner_and_heir_of(channel).await?.0)
+        Ok(self.owner_and_successor_of(channel).await?.0)
     }
 
     /// The owner of a channel, and its heir.
-    pub(crate) async fn owner_and_heir_of(&self, channel: &str) -> anyhow::Result<(usize, usize)> {
+    pub(crate) async fn owner_and_successor_of(
+        &self,
+        channel: &str,
+    ) -> anyhow::Result<(usize, usize)> {
         let running = self.running();
-        let asked = *running.first().context("no node runs")?;
-        let located = self.facts(asked)?.locate(channel).await;
-        let number = |of: Option<NodeRef>| {
-            let of = of.context("nobody is to own it")?;
-            let found = running.iter().find(|node| name(**node) == of.name.as_str());
+        let queried = *running.first().context("no node runs")?;
+        let located = self.node_context(queried)?.locate(channel).await;
+        let number = |node_ref: Option<NodeRef>| {
+            let node_ref = node_ref.context("nobody is to own it")?;
+            let found = running.iter().find(|node| node_name(**node) == node_ref.name.as_str());
             found.copied().context("whoever is to own it doesn't run")
         };
         Ok((number(located.owner)?, number(located.successors.into_iter().next())?))
     }
 
     /// How many datagrams were lost because a socket had no room.
-    pub(crate) fn overflown(&self) -> u64 {
-        self.network.overflown()
+    pub(crate) fn overflow_drops(&self) -> u64 {
+        self.network.overflow_drops()
     }
 
     /// Tells clients what to do from now on.
-    fn tell_clients(&self, doing: Doing) {
-        self.note(format_args!("clients: {doing:?}"));
-        self.doing.send_replace(doing);
+    fn set_client_activity(&self, activity: Activity) {
+        self.note(format_args!("clients: {activity:?}"));
+        self.activity.send_replace(activity);
     }
 }

@@ -13,15 +13,15 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::clock;
-use super::conditions::{Conditions, Way};
-use super::port::Port;
+use super::conditions::{Conditions, DirectedLink};
 use super::setup::node_of;
 use super::trace::Trace;
+use super::udp_socket::VirtualSocket;
 
 /// The longest datagram that gets through: an Ethernet frame without the headers of IP and UDP.
 const DATAGRAM_BYTES_MAX: usize = 1_472;
 /// How many datagrams of machines that stand still wait to be sent. Further ones are lost.
-const HELD_MAX: usize = 10_000;
+const STALLED_SENDS_MAX: usize = 10_000;
 
 /// A datagram that arrives.
 pub(super) struct Datagram {
@@ -32,14 +32,14 @@ pub(super) struct Datagram {
 
 /// The datagrams that have arrived at a port and wait to be read.
 #[derive(Default)]
-pub(super) struct Mailbox {
-    number: u64,
-    arrived: VecDeque<Datagram>,
+pub(super) struct ReceiveBuffer {
+    socket_id: u64,
+    datagrams: VecDeque<Datagram>,
     bytes: usize,
-    pub(super) reader: Option<Waker>,
+    pub(super) waker: Option<Waker>,
 }
 
-impl Mailbox {
+impl ReceiveBuffer {
     /// Keeps a datagram if there is room: as much as the real sockets ask their kernel for. Returns whether
     /// there was.
     fn try_push(&mut self, datagram: Datagram) -> bool {
@@ -48,16 +48,16 @@ impl Mailbox {
             return false;
         }
         self.bytes = bytes;
-        self.arrived.push_back(datagram);
-        if let Some(reader) = self.reader.take() {
-            reader.wake();
+        self.datagrams.push_back(datagram);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
         }
         true
     }
 
     /// Takes the datagram that has waited longest.
     pub(super) fn pop(&mut self) -> Option<Datagram> {
-        let datagram = self.arrived.pop_front()?;
+        let datagram = self.datagrams.pop_front()?;
         self.bytes -= datagram.bytes.len();
         Some(datagram)
     }
@@ -69,24 +69,24 @@ pub(crate) struct Network(Arc<Shared>);
 struct Shared {
     state: Mutex<State>,
     /// Says that something arrives earlier than the datagram that was waited for.
-    earlier: Notify,
+    next_arrival_changed: Notify,
 }
 
 struct State {
-    random: StdRng,
+    rng: StdRng,
     conditions: Conditions,
     /// Datagrams sent by machines that stand still.
-    held: Vec<Datagram>,
-    bound: u64,
-    ports: BTreeMap<SocketAddr, Mailbox>,
+    stalled_sends: Vec<Datagram>,
+    last_socket_id: u64,
+    buffers: BTreeMap<SocketAddr, ReceiveBuffer>,
     /// Datagrams on their way, by the millisecond of their arrival.
-    flights: BTreeMap<u64, Vec<Datagram>>,
+    in_flight: BTreeMap<u64, Vec<Datagram>>,
     /// When the last datagram of a link arrives.
-    last: BTreeMap<(SocketAddr, SocketAddr), u64>,
+    last_arrival: BTreeMap<(SocketAddr, SocketAddr), u64>,
     /// The ways on which something has arrived.
-    used: BTreeSet<Way>,
+    used_links: BTreeSet<DirectedLink>,
     /// How many datagrams found their mailbox full.
-    overflown: u64,
+    overflow_drops: u64,
     trace: Trace,
 }
 
@@ -94,36 +94,39 @@ impl Network {
     /// A network, and the task that moves its datagrams.
     pub(crate) fn new(seed: u64, conditions: Conditions, trace: Trace) -> Self {
         let state = State {
-            random: StdRng::seed_from_u64(seed ^ 0x0e71),
+            rng: StdRng::seed_from_u64(seed ^ 0x0e71),
             conditions,
-            held: Vec::new(),
-            bound: 0,
-            ports: BTreeMap::new(),
-            flights: BTreeMap::new(),
-            last: BTreeMap::new(),
-            used: BTreeSet::new(),
-            overflown: 0,
+            stalled_sends: Vec::new(),
+            last_socket_id: 0,
+            buffers: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            last_arrival: BTreeMap::new(),
+            used_links: BTreeSet::new(),
+            overflow_drops: 0,
             trace,
         };
-        let network = Self(Arc::new(Shared { state: Mutex::new(state), earlier: Notify::new() }));
-        tokio::spawn(network.clone().carry());
+        let network = Self(Arc::new(Shared {
+            state: Mutex::new(state),
+            next_arrival_changed: Notify::new(),
+        }));
+        tokio::spawn(network.clone().run());
         network
     }
 
     /// Binds a port, and takes it from the node that had it.
-    pub(crate) fn bind(&self, address: SocketAddr) -> Port {
+    pub(crate) fn bind(&self, address: SocketAddr) -> VirtualSocket {
         let mut state = self.lock();
-        state.bound += 1;
-        let number = state.bound;
-        state.ports.insert(address, Mailbox { number, ..Mailbox::default() });
-        Port::new(self.clone(), address, number)
+        state.last_socket_id += 1;
+        let socket_id = state.last_socket_id;
+        state.buffers.insert(address, ReceiveBuffer { socket_id, ..ReceiveBuffer::default() });
+        VirtualSocket::new(self.clone(), address, socket_id)
     }
 
     /// From now on, nothing that is sent from this port arrives, and nothing reaches it.
-    pub(crate) fn unplug(&self, address: SocketAddr) {
+    pub(crate) fn unbind(&self, address: SocketAddr) {
         let mut state = self.lock();
-        state.ports.remove(&address);
-        state.held.retain(|held| held.from != address);
+        state.buffers.remove(&address);
+        state.stalled_sends.retain(|datagram| datagram.from != address);
     }
 
     pub(crate) fn conditions(&self) -> Conditions {
@@ -134,60 +137,61 @@ impl Network {
     /// their way is cut then.
     pub(crate) fn set_conditions(&self, conditions: Conditions) {
         let mut state = self.lock();
-        let next = state.flights.keys().next().copied();
+        let next = state.in_flight.keys().next().copied();
         state.conditions = conditions;
-        state.go_on();
-        if state.flights.keys().next().copied() != next {
-            self.0.earlier.notify_one();
+        state.resume_unstalled();
+        if state.in_flight.keys().next().copied() != next {
+            self.0.next_arrival_changed.notify_one();
         }
     }
 
     /// Whether something has arrived from one machine at the other.
-    pub(crate) fn is_used(&self, way: Way) -> bool {
-        self.lock().used.contains(&way)
+    pub(crate) fn has_delivered(&self, link: DirectedLink) -> bool {
+        self.lock().used_links.contains(&link)
     }
 
     /// How many datagrams found their mailbox full.
-    pub(crate) fn overflown(&self) -> u64 {
-        self.lock().overflown
+    pub(crate) fn overflow_drops(&self) -> u64 {
+        self.lock().overflow_drops
     }
 
-    pub(super) fn send(&self, (from, number): (SocketAddr, u64), to: SocketAddr, bytes: &[u8]) {
+    pub(super) fn send(&self, (from, socket_id): (SocketAddr, u64), to: SocketAddr, bytes: &[u8]) {
         let mut state = self.lock();
-        let next = state.flights.keys().next().copied();
-        if state.ports.get(&from).is_some_and(|port| port.number == number) {
-            state.launch(from, to, bytes);
+        let next = state.in_flight.keys().next().copied();
+        if state.buffers.get(&from).is_some_and(|buffer| buffer.socket_id == socket_id) {
+            state.transmit(from, to, bytes);
         }
-        if state.flights.keys().next().copied() != next {
-            self.0.earlier.notify_one();
+        if state.in_flight.keys().next().copied() != next {
+            self.0.next_arrival_changed.notify_one();
         }
     }
 
     /// Hands `read` the mailbox of a port, and whether its machine stands still, so that nothing can be taken
     /// now. None if another node has bound the port since.
-    pub(super) fn with_mailbox<T>(
+    pub(super) fn with_receive_buffer<T>(
         &self,
-        (address, number): (SocketAddr, u64),
-        read: impl FnOnce(&mut Mailbox, bool) -> T,
+        (address, socket_id): (SocketAddr, u64),
+        read: impl FnOnce(&mut ReceiveBuffer, bool) -> T,
     ) -> Option<T> {
         let mut state = self.lock();
-        let still = state.conditions.still.contains(&node_of(host(address)));
-        let port = state.ports.get_mut(&address).filter(|port| port.number == number)?;
-        Some(read(port, still))
+        let stalled = state.conditions.stalled.contains(&node_of(host(address)));
+        let buffer =
+            state.buffers.get_mut(&address).filter(|buffer| buffer.socket_id == socket_id)?;
+        Some(read(buffer, stalled))
     }
 
-    async fn carry(self) {
-        let began = Instant::now() - clock::elapsed();
+    async fn run(self) {
+        let started_at = Instant::now() - clock::elapsed();
         loop {
-            let next = self.lock().flights.keys().next().copied();
+            let next = self.lock().in_flight.keys().next().copied();
             let Some(next) = next else {
-                self.0.earlier.notified().await;
+                self.0.next_arrival_changed.notified().await;
                 continue;
             };
             tokio::select! {
                 biased;
-                () = self.0.earlier.notified() => {}
-                () = sleep_until(began + Duration::from_millis(next)) => self.lock().land(next),
+                () = self.0.next_arrival_changed.notified() => {}
+                () = sleep_until(started_at + Duration::from_millis(next)) => self.lock().deliver(next),
             }
         }
     }
@@ -198,70 +202,73 @@ impl Network {
 }
 
 impl State {
-    fn launch(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
+    fn transmit(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         let hosts = (host(from), host(to));
-        self.trace.datagram(hosts.0.to_bits(), hosts.1.to_bits(), bytes.len());
-        let way = way(from, to);
-        if self.conditions.still.contains(&way.0) {
-            if self.held.len() < HELD_MAX {
-                self.held.push(Datagram { from, to, bytes: bytes.into() });
+        self.trace.record_datagram(hosts.0.to_bits(), hosts.1.to_bits(), bytes.len());
+        let link = link_between(from, to);
+        if self.conditions.stalled.contains(&link.0) {
+            if self.stalled_sends.len() < STALLED_SENDS_MAX {
+                self.stalled_sends.push(Datagram { from, to, bytes: bytes.into() });
             }
             return;
         }
-        let weather = self.conditions.weather;
-        let copies = 1 + u32::from(self.chance(weather.twice));
+        let quality = self.conditions.quality;
+        let copies = 1 + u32::from(self.chance(quality.duplication));
         for _ in 0..copies {
-            let lost = self.chance(weather.loss);
-            let overtakes = self.chance(weather.overtaking);
-            let (shortest, longest) = weather.latency_ms;
-            let takes = self.random.random_range(shortest.max(1)..=longest.max(shortest.max(1)));
-            let cut = self.conditions.cuts.contains(&way);
-            if lost || bytes.len() > DATAGRAM_BYTES_MAX || cut {
+            let lost = self.chance(quality.loss);
+            let reordered = self.chance(quality.reordering);
+            let (min, max) = quality.latency_ms;
+            let latency = self.rng.random_range(min.max(1)..=max.max(min.max(1)));
+            let blocked = self.conditions.blocked.contains(&link);
+            if lost || bytes.len() > DATAGRAM_BYTES_MAX || blocked {
                 continue;
             }
-            let more = self.conditions.slow.get(&way).copied().unwrap_or_default();
-            let mut arrival = clock::now_ms() + takes + more;
-            if overtakes {
-                arrival += self.random.random_range(0..=2 * longest);
+            let extra_ms = self.conditions.extra_latency_ms.get(&link).copied().unwrap_or_default();
+            let mut arrival = clock::now_ms() + latency + extra_ms;
+            if reordered {
+                arrival += self.rng.random_range(0..=2 * max);
             } else {
-                let last = self.last.entry((from, to)).or_default();
+                let last = self.last_arrival.entry((from, to)).or_default();
                 arrival = arrival.max(*last);
                 *last = arrival;
             }
             let datagram = Datagram { from, to, bytes: bytes.into() };
-            self.flights.entry(arrival).or_default().push(datagram);
+            self.in_flight.entry(arrival).or_default().push(datagram);
         }
     }
 
     /// Delivers the datagrams that arrive at this millisecond.
-    fn land(&mut self, at: u64) {
-        for datagram in self.flights.remove(&at).unwrap_or_default() {
-            let way = way(datagram.from, datagram.to);
-            let cut = self.conditions.cuts.contains(&way);
-            let Some(port) = self.ports.get_mut(&datagram.to).filter(|_| !cut) else { continue };
-            self.used.insert(way);
-            self.overflown += u64::from(!port.try_push(datagram));
+    fn deliver(&mut self, at: u64) {
+        for datagram in self.in_flight.remove(&at).unwrap_or_default() {
+            let link = link_between(datagram.from, datagram.to);
+            let blocked = self.conditions.blocked.contains(&link);
+            let Some(buffer) = self.buffers.get_mut(&datagram.to).filter(|_| !blocked) else {
+                continue;
+            };
+            self.used_links.insert(link);
+            self.overflow_drops += u64::from(!buffer.try_push(datagram));
         }
     }
 
     /// Machines that no longer stand still send what was held, and read what has come.
-    fn go_on(&mut self) {
-        let still = &self.conditions.still;
-        let goes_on = |address: SocketAddr| !still.contains(&node_of(host(address)));
-        let ports = self.ports.iter_mut().filter(|(address, _)| goes_on(**address));
-        for (_, port) in ports.filter(|(_, port)| !port.arrived.is_empty()) {
-            if let Some(reader) = port.reader.take() {
-                reader.wake();
+    fn resume_unstalled(&mut self) {
+        let stalled = &self.conditions.stalled;
+        let is_active = |address: SocketAddr| !stalled.contains(&node_of(host(address)));
+        let buffers = self.buffers.iter_mut().filter(|(address, _)| is_active(**address));
+        for (_, buffer) in buffers.filter(|(_, buffer)| !buffer.datagrams.is_empty()) {
+            if let Some(waker) = buffer.waker.take() {
+                waker.wake();
             }
         }
-        let go: Vec<_> = self.held.extract_if(.., |held| goes_on(held.from)).collect();
-        for Datagram { from, to, bytes } in go {
-            self.launch(from, to, &bytes);
+        let released: Vec<_> =
+            self.stalled_sends.extract_if(.., |datagram| is_active(datagram.from)).collect();
+        for Datagram { from, to, bytes } in released {
+            self.transmit(from, to, &bytes);
         }
     }
 
-    fn chance(&mut self, in_10_000: u32) -> bool {
-        in_10_000 > 0 && self.random.random_range(0..10_000) < in_10_000
+    fn chance(&mut self, per_10_000: u32) -> bool {
+        per_10_000 > 0 && self.rng.random_range(0..10_000) < per_10_000
     }
 }
 
@@ -272,7 +279,7 @@ fn host(address: SocketAddr) -> Ipv4Addr {
     }
 }
 
-fn way(from: SocketAddr, to: SocketAddr) -> Way {
+fn link_between(from: SocketAddr, to: SocketAddr) -> DirectedLink {
     (node_of(host(from)), node_of(host(to)))
 }
 
@@ -281,20 +288,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_mailbox_takes_nothing_until_it_is_read() {
+    fn a_full_receive_buffer_drops_datagrams_until_it_is_read() {
         let address = SocketAddr::from(([10, 0, 0, 1], 1));
         let half = || Datagram {
             from: address,
             to: address,
             bytes: vec![0; SOCKET_BUFFER_BYTES / 2].into(),
         };
-        let mut mailbox = Mailbox::default();
-        assert!(mailbox.try_push(half()));
-        assert!(mailbox.try_push(half()));
-        assert!(!mailbox.try_push(half()));
-        assert!(mailbox.pop().is_some());
-        assert!(mailbox.try_push(half()));
-        assert!(mailbox.pop().is_some() && mailbox.pop().is_some() && mailbox.pop().is_none());
-        assert_eq!(mailbox.bytes, 0);
+        let mut buffer = ReceiveBuffer::default();
+        assert!(buffer.try_push(half()));
+        assert!(buffer.try_push(half()));
+        assert!(!buffer.try_push(half()));
+        assert!(buffer.pop().is_some());
+        assert!(buffer.try_push(half()));
+        assert!(buffer.pop().is_some() && buffer.pop().is_some() && buffer.pop().is_none());
+        assert_eq!(buffer.bytes, 0);
     }
 }

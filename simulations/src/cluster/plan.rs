@@ -1,13 +1,13 @@
 //! The plan of a swarm: steps, each a fault with its time, target and duration. Plain data, drawn from the
 //! seed. A step keeps its number when others are left out.
-mod draw;
-mod part;
+mod fault;
+mod generate;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::setup::Setup;
-pub(crate) use part::{Class, Part};
+pub(crate) use fault::{FaultClass, PlannedFault};
 
 /// One fault of a plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,20 +18,20 @@ pub(crate) struct Step {
     pub(crate) round: usize,
     /// Milliseconds since its round began.
     pub(crate) at_ms: u64,
-    pub(crate) lasts_ms: u64,
-    pub(crate) part: Part,
+    pub(crate) duration_ms: u64,
+    pub(crate) fault: PlannedFault,
 }
 
 impl Step {
-    pub(crate) fn ends_ms(&self) -> u64 {
-        self.at_ms + self.lasts_ms
+    pub(crate) fn end_ms(&self) -> u64 {
+        self.at_ms + self.duration_ms
     }
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { number, round, at_ms, lasts_ms, part } = self;
-        write!(f, "{number:>2}: round {round}, at {at_ms} ms for {lasts_ms} ms: {part}")
+        let Self { number, round, at_ms, duration_ms, fault } = self;
+        write!(f, "{number:>2}: round {round}, at {at_ms} ms for {duration_ms} ms: {fault}")
     }
 }
 
@@ -43,19 +43,19 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// The plan of a seed, for the sizes that the seed gives.
-    pub(crate) fn draw(seed: u64, setup: &Setup) -> Self {
-        Self { steps: draw::steps(seed, setup) }
+    pub(crate) fn generate(seed: u64, setup: &Setup) -> Self {
+        Self { steps: generate::steps(seed, setup) }
     }
 
     /// The plan without some steps.
-    pub(crate) fn without(mut self, left_out: &BTreeSet<usize>) -> Self {
-        self.steps.retain(|step| !left_out.contains(&step.number));
+    pub(crate) fn without(mut self, skipped: &BTreeSet<usize>) -> Self {
+        self.steps.retain(|step| !skipped.contains(&step.number));
         self
     }
 
     /// The plan with only those steps that can happen to so many nodes.
-    pub(crate) fn among(mut self, nodes: usize) -> Self {
-        self.steps.retain_mut(|step| step.part.shrink(nodes));
+    pub(crate) fn restricted_to(mut self, nodes: usize) -> Self {
+        self.steps.retain_mut(|step| step.fault.restrict_to(nodes));
         self
     }
 
@@ -70,68 +70,69 @@ impl Plan {
 
     /// Whether something happens that nodes survive only with disks, or to disks.
     pub(crate) fn needs_disks(&self) -> bool {
-        let of_disks = [Class::PowerLoss, Class::Disk];
-        self.steps.iter().any(|step| of_disks.contains(&step.part.class()))
+        let disk_classes = [FaultClass::PowerLoss, FaultClass::Disk];
+        self.steps.iter().any(|step| disk_classes.contains(&step.fault.class()))
     }
 
     /// Whether two parts of the cluster may serve without knowing of each other.
-    pub(crate) fn splits(&self, nodes: usize) -> bool {
-        self.rounds().iter().any(|round| splits(round, nodes))
+    pub(crate) fn may_partition(&self, nodes: usize) -> bool {
+        self.rounds().iter().any(|round| may_partition(round, nodes))
     }
 }
 
 /// Whether a round may split so many nodes: a step cuts some off from all others, or all steps together leave
 /// a node with links to fewer than half of the others.
-pub(crate) fn splits(round: &[&Step], nodes: usize) -> bool {
-    let parts = || round.iter().map(|step| &step.part);
-    let others = nodes.saturating_sub(1 + parts().filter(|part| part.is_death()).count());
-    let cut = |node: usize| {
-        let links: BTreeSet<_> = parts().filter_map(Part::cut_link).collect();
+pub(crate) fn may_partition(round: &[&Step], nodes: usize) -> bool {
+    let faults = || round.iter().map(|step| &step.fault);
+    let others = nodes.saturating_sub(1 + faults().filter(|fault| fault.loses_node()).count());
+    let blocked_links = |node: usize| {
+        let links: BTreeSet<_> = faults().filter_map(PlannedFault::flapping_link).collect();
         links.into_iter().filter(|(one, other)| *one == node || *other == node).count()
     };
-    parts().any(Part::cuts_off) || (0..nodes).any(|node| 2 * cut(node) > others)
+    faults().any(PlannedFault::isolates_nodes)
+        || (0..nodes).any(|node| 2 * blocked_links(node) > others)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn round(parts: impl IntoIterator<Item = Part>) -> Plan {
-        let step = |(number, part)| Step { number, round: 0, at_ms: 0, lasts_ms: 1, part };
-        Plan { steps: parts.into_iter().enumerate().map(step).collect() }
+    fn round(faults: impl IntoIterator<Item = PlannedFault>) -> Plan {
+        let step = |(number, fault)| Step { number, round: 0, at_ms: 0, duration_ms: 1, fault };
+        Plan { steps: faults.into_iter().enumerate().map(step).collect() }
     }
 
-    fn flap(one: usize, other: usize) -> Part {
-        Part::Flap { one, other, every_ms: 100 }
-    }
-
-    #[test]
-    fn who_keeps_half_of_its_links_stays() {
-        assert!(!round([flap(0, 1), flap(2, 3), Part::Kill(4)]).splits(5));
-        assert!(!round([flap(0, 1), flap(0, 1), flap(0, 2)]).splits(5));
-        assert!(round([flap(0, 1), flap(2, 0), Part::Kill(4)]).splits(5));
-        assert!(round([flap(0, 1), Part::Kill(2)]).splits(3));
-        assert!(round([Part::Still(3)]).splits(5));
+    fn flap(one: usize, other: usize) -> PlannedFault {
+        PlannedFault::Flap { one, other, interval_ms: 100 }
     }
 
     #[test]
-    fn what_is_left_out_leaves_the_numbers_of_the_others() {
-        let plan = round([Part::Kill(0), flap(1, 4), Part::Drain(2)]);
+    fn a_node_that_keeps_half_of_its_links_is_not_partitioned() {
+        assert!(!round([flap(0, 1), flap(2, 3), PlannedFault::Kill(4)]).may_partition(5));
+        assert!(!round([flap(0, 1), flap(0, 1), flap(0, 2)]).may_partition(5));
+        assert!(round([flap(0, 1), flap(2, 0), PlannedFault::Kill(4)]).may_partition(5));
+        assert!(round([flap(0, 1), PlannedFault::Kill(2)]).may_partition(3));
+        assert!(round([PlannedFault::Stall(3)]).may_partition(5));
+    }
+
+    #[test]
+    fn skipping_steps_keeps_the_numbers_of_the_others() {
+        let plan = round([PlannedFault::Kill(0), flap(1, 4), PlannedFault::Drain(2)]);
         let numbers = |plan: Plan| plan.steps.iter().map(|s| s.number).collect::<Vec<_>>();
         assert_eq!(numbers(plan.clone().without(&BTreeSet::from([0]))), [1, 2]);
-        assert_eq!(numbers(plan.among(4)), [0, 2]);
+        assert_eq!(numbers(plan.restricted_to(4)), [0, 2]);
     }
 
     #[test]
-    fn no_round_loses_as_many_nodes_as_there_are_copies() {
+    fn every_round_loses_fewer_nodes_than_the_replication_factor() {
         for seed in 0..200 {
-            let setup = Setup::draw(seed);
-            let plan = Plan::draw(seed, &setup);
-            assert_eq!(plan, Plan::draw(seed, &setup));
-            assert!(plan.steps.iter().enumerate().all(|(place, step)| step.number == place));
+            let setup = Setup::generate(seed);
+            let plan = Plan::generate(seed, &setup);
+            assert_eq!(plan, Plan::generate(seed, &setup));
+            assert!(plan.steps.iter().enumerate().all(|(index, step)| step.number == index));
             for round in plan.rounds() {
-                let deaths = round.iter().filter(|step| step.part.is_death());
-                assert!(deaths.count() < usize::from(setup.copies), "seed {seed}: {round:?}");
+                let node_losses = round.iter().filter(|step| step.fault.loses_node());
+                assert!(node_losses.count() < usize::from(setup.copies), "seed {seed}: {round:?}");
             }
         }
     }

@@ -2,44 +2,44 @@
 //! slots, and what clients did and saw. One file without scripts, readable in light and dark.
 mod canvas;
 mod charts;
-mod lives;
+mod nodes;
 mod owners;
 mod span;
 
-use super::course::Course;
-use super::rest::{AGREE, READY};
-use super::story::Mark;
+use super::convergence::{AGREEMENT_NOTE, READY_NOTE};
+use super::event_log::RunEvent;
+use super::run_spec::RunSpec;
 use super::{Cluster, clock};
-use canvas::{Canvas, escaped};
+use canvas::{Canvas, escape};
 
 const STYLE: &str = include_str!("report/style.css");
 
 /// The page of a run that is over, with the reason if it failed.
-pub(super) fn page(
-    (course, without): (&Course, Option<&str>),
+pub(super) fn render(
+    (spec, disabled_rule): (&RunSpec, Option<&str>),
     cluster: &Cluster,
     failure: Option<&anyhow::Error>,
 ) -> String {
-    let marks = cluster.story.marks();
+    let events = cluster.event_log.events();
     let history = cluster.history.borrow();
     let mut canvas = Canvas::new(clock::now_ms());
     canvas.axis();
-    faults(&marks, &mut canvas);
-    lives::draw(&marks, &cluster.setup, &mut canvas);
-    let broken = failure.map(|why| format!("{why:#}")).unwrap_or_default();
-    owners::draw(&marks, &history, (&cluster.setup, &broken), &mut canvas);
+    draw_faults(&events, &mut canvas);
+    nodes::draw(&events, &cluster.setup, &mut canvas);
+    let failure_text = failure.map(|reason| format!("{reason:#}")).unwrap_or_default();
+    owners::draw(&events, &history, (&cluster.setup, &failure_text), &mut canvas);
     charts::draw(&history, &mut canvas);
     canvas.axis();
-    moments(&marks, failure.is_some(), &mut canvas);
-    let title = format!("{}, seed {}", course.scenario, course.seed);
-    let (class, verdict) = match failure {
+    draw_markers(&events, failure.is_some(), &mut canvas);
+    let title = format!("{}, seed {}", spec.scenario, spec.seed);
+    let (class, decision) = match failure {
         None => ("passed", "passed".to_owned()),
-        Some(_) => ("failed", format!("failed after {} ms: {broken}", clock::now_ms())),
+        Some(_) => ("failed", format!("failed after {} ms: {failure_text}", clock::now_ms())),
     };
     let setup = &cluster.setup;
     let known = history.acknowledged() as u64 + history.refused;
     let unknown = (history.sent.len() as u64).saturating_sub(known);
-    let sizes = format!(
+    let summary = format!(
         "{} nodes, {} copies, {} slots; {} clients in {} channels, of which each follows {}; {} \
          publications sent, {} acknowledged, {} refused, {} unknown; {} received; {} positions resumed, {} gaps",
         setup.nodes,
@@ -61,58 +61,58 @@ pub(super) fn page(
          <style>{STYLE}</style>\n<h1>{title}</h1>\n<p class=\"{class}\">{}</p>\n<p>{}</p>\n{}\n\
          <p><code>{}</code></p>\n<details><summary>What was told</summary><pre>{}</pre></details>\n\
          </html>\n",
-        escaped(&verdict),
-        escaped(&sizes),
+        escape(&decision),
+        escape(&summary),
         canvas.finish(),
-        escaped(&crate::whole::command(course, without)),
-        escaped(&told(&marks)),
+        escape(&crate::whole_nodes::replay_command(spec, disabled_rule)),
+        escape(&format_events(&events)),
     )
 }
 
 /// Draws each step of a plan over the time that it lasts.
-fn faults(marks: &[(u64, Mark)], canvas: &mut Canvas) {
-    let began = marks.iter().filter_map(|(at, mark)| match mark {
-        Mark::Began(step, what) => Some((*at, *step, what)),
+fn draw_faults(events: &[(u64, RunEvent)], canvas: &mut Canvas) {
+    let started = events.iter().filter_map(|(at, event)| match event {
+        RunEvent::StepStarted(step, label) => Some((*at, *step, label)),
         _ => None,
     });
-    let began: Vec<_> = began.collect();
-    if began.is_empty() {
+    let started: Vec<_> = started.collect();
+    if started.is_empty() {
         return;
     }
     canvas.title("faults", "the steps of the plan, by number");
-    for (from, step, what) in began {
-        let over = marks.iter().find_map(|(at, mark)| match mark {
-            Mark::Over(other) if *other == step => Some(*at),
+    for (from, step, label) in started {
+        let finished_at = events.iter().find_map(|(at, event)| match event {
+            RunEvent::StepFinished(other) if *other == step => Some(*at),
             _ => None,
         });
-        let to = over.unwrap_or(canvas.end_ms());
-        canvas.row(&step.to_string(), canvas::THIN, |canvas, y, height| {
-            canvas.bar("fault", (from, to), (y, height), what);
-            canvas.beside((from, to), y + height, what);
+        let to = finished_at.unwrap_or(canvas.end_ms());
+        canvas.row(&step.to_string(), canvas::THIN_ROW_HEIGHT, |canvas, y, height| {
+            canvas.bar("fault", (from, to), (y, height), label);
+            canvas.label_beside((from, to), y + height, label);
         });
     }
 }
 
 /// Draws lines through all rows for events that concern more than one of them.
-fn moments(marks: &[(u64, Mark)], failed: bool, canvas: &mut Canvas) {
-    for (at, mark) in marks {
-        match mark {
-            Mark::Killed(_) => canvas.line("killed", *at, ""),
-            Mark::ClientsCut => canvas.line("clients", *at, "clients cut"),
-            Mark::Note(note) if note == AGREE => canvas.line("agreed", *at, "agree"),
-            Mark::Note(note) if note == READY => canvas.line("agreed", *at, "ready"),
+fn draw_markers(events: &[(u64, RunEvent)], failed: bool, canvas: &mut Canvas) {
+    for (at, event) in events {
+        match event {
+            RunEvent::Killed(_) => canvas.marker("killed", *at, ""),
+            RunEvent::ClientsSevered => canvas.marker("clients", *at, "clients cut"),
+            RunEvent::Note(note) if note == AGREEMENT_NOTE => canvas.marker("agreed", *at, "agree"),
+            RunEvent::Note(note) if note == READY_NOTE => canvas.marker("agreed", *at, "ready"),
             _ => {}
         }
     }
     if failed {
-        canvas.line("failure", canvas.end_ms(), "failed");
+        canvas.marker("failure", canvas.end_ms(), "failed");
     }
 }
 
-fn told(marks: &[(u64, Mark)]) -> String {
+fn format_events(events: &[(u64, RunEvent)]) -> String {
     let mut lines = String::new();
-    for (at, mark) in marks.iter().filter(|(_, mark)| !matches!(mark, Mark::Owns(..))) {
-        lines.push_str(&format!("{at:>8} ms  {mark}\n"));
+    for (at, event) in events.iter().filter(|(_, event)| !matches!(event, RunEvent::Owns(..))) {
+        lines.push_str(&format!("{at:>8} ms  {event}\n"));
     }
     lines
 }

@@ -5,37 +5,37 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use orbweb::config::{self, Config, HostPort, MeshListen, Namespace, Partition, SecretText};
+use orbweb::config::{self, Config, HostPort, MeshListen, Namespace, Partition, SecretString};
 use orbweb::ownership::stream::READ_LEN_MAX;
 use orbweb::protocol::channel::Channel;
 use orbweb::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::conditions::Weather;
+use super::conditions::NetworkQuality;
 
 /// The secret of the cluster: 32 bytes in base64.
 pub(crate) const SECRET: &str = "b3JicyBvZiBzaWxrIGluIHRoZSBkZXcgYXQgZGF3bi4=";
 /// The secret of a cluster that has nothing to do with this one.
-const SECRET_OF_STRANGERS: &str = "YW5vdGhlciB3ZWIsIGluIGFub3RoZXIgb2xkIGJhcm4=";
+const FOREIGN_SECRET: &str = "YW5vdGhlciB3ZWIsIGluIGFub3RoZXIgb2xkIGJhcm4=";
 /// The key of connect tokens: nodes ask for 32 bytes or more.
 pub(crate) const TOKEN_KEY: &str = "who are you, and who says so beside you?";
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
 /// The longest time from the end of a fault until clients are served again.
-const BACK_MS: u64 = 1_000;
-/// How long publications are kept: `KEPT_FOR` is longer than a run, and after `SHORT` many expire in it.
-pub(crate) const KEPT_FOR: Duration = Duration::from_secs(600);
-const SHORT: Duration = Duration::from_secs(10);
-/// How many publications a channel keeps: `KEPT` are more than a run has, and with `FEW` many are dropped.
-pub(crate) const KEPT: u32 = 10_000;
-const FEW: u32 = 10;
+const RECOVERY_MS: u64 = 1_000;
+/// How long publications are kept: `HISTORY_TTL` is longer than a run, and after `SHORT_HISTORY_TTL` many expire in it.
+pub(crate) const HISTORY_TTL: Duration = Duration::from_secs(600);
+const SHORT_HISTORY_TTL: Duration = Duration::from_secs(10);
+/// How many publications a channel keeps: `HISTORY_SIZE` are more than a run has, and with `SMALL_HISTORY_SIZE` many are dropped.
+pub(crate) const HISTORY_SIZE: u32 = 10_000;
+const SMALL_HISTORY_SIZE: u32 = 10;
 /// Bytes of a large publication.
-const LARGE_BYTES: usize = 16_000;
+const LARGE_PAYLOAD_BYTES: usize = 16_000;
 /// How many nodes may join those of the start.
-const GUESTS_MAX: usize = 5;
+const EXTRA_NODES_MAX: usize = 5;
 /// How many nodes another cluster has, if there is one.
-const STRANGERS: usize = 3;
+const FOREIGN_NODES: usize = 3;
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -52,56 +52,56 @@ pub(crate) struct Setup {
     /// How many channels each client follows.
     pub(crate) subscriptions: usize,
     /// The average time between two publications of a client.
-    pub(crate) pace_ms: u64,
+    pub(crate) publish_interval_ms: u64,
     /// Bytes added to the payload of each publication.
     pub(crate) padding: usize,
     /// How many publications of a channel are kept, and how long.
-    pub(crate) kept: u32,
-    pub(crate) kept_for: Duration,
+    pub(crate) history_size: u32,
+    pub(crate) history_ttl: Duration,
     /// Whether clients keep attributes of their users.
     pub(crate) attributes: bool,
     /// The folder on the nodes' disks, if they have any. They acknowledge only what is there.
-    pub(crate) disks: Option<PathBuf>,
-    pub(crate) weather: Weather,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) network_quality: NetworkQuality,
     /// The versions of peer frames that a node speaks if it starts from now on.
     pub(crate) versions: RangeInclusive<u16>,
     /// Whether the machines' clocks differ.
-    pub(crate) skewed: bool,
+    pub(crate) clock_skew: bool,
     /// How many nodes of another cluster there are. They have the same names, and the machines after those of
     /// the nodes. All nodes of both clusters are told to join all others.
-    pub(crate) strangers: usize,
+    pub(crate) foreign_nodes: usize,
     /// Which parts serve when the cluster is cut apart.
     pub(crate) partition: Partition,
 }
 
 impl Setup {
-    pub(crate) fn draw(seed: u64) -> Self {
-        let mut random = StdRng::seed_from_u64(seed ^ 0x5e70);
-        let shortest = random.random_range(1..=2);
-        let clients = random.random_range(20..=30);
+    pub(crate) fn generate(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x5e70);
+        let latency_ms_min = rng.random_range(1..=2);
+        let clients = rng.random_range(20..=30);
         Self {
             nodes: 5,
-            copies: random.random_range(2..=3),
-            slots: 1 << random.random_range(6..=10),
-            shards: random.random_range(1..=2),
+            copies: rng.random_range(2..=3),
+            slots: 1 << rng.random_range(6..=10),
+            shards: rng.random_range(1..=2),
             clients,
             users: clients / 2,
-            channels: random.random_range(10..=16),
-            subscriptions: random.random_range(2..=3),
-            pace_ms: random.random_range(80..=100),
+            channels: rng.random_range(10..=16),
+            subscriptions: rng.random_range(2..=3),
+            publish_interval_ms: rng.random_range(80..=100),
             padding: 0,
-            kept: KEPT,
-            kept_for: KEPT_FOR,
+            history_size: HISTORY_SIZE,
+            history_ttl: HISTORY_TTL,
             attributes: false,
-            disks: None,
-            weather: Weather {
-                latency_ms: (shortest, shortest + random.random_range(0..=4)),
-                ..Weather::default()
+            data_dir: None,
+            network_quality: NetworkQuality {
+                latency_ms: (latency_ms_min, latency_ms_min + rng.random_range(0..=4)),
+                ..NetworkQuality::default()
             },
             versions: PROTOCOL_MIN..=PROTOCOL_MAX,
-            skewed: false,
-            strangers: 0,
-            partition: match random.random_bool(0.3) {
+            clock_skew: false,
+            foreign_nodes: 0,
+            partition: match rng.random_bool(0.3) {
                 true => Partition::Majority,
                 false => Partition::Serve,
             },
@@ -120,26 +120,26 @@ impl Setup {
     /// With all clients in one channel. There are so many that each node has a large room, and each of them
     /// publishes seldom.
     pub(crate) fn in_one_channel(self) -> Self {
-        let (clients, pace_ms) = (5 * self.clients, 3 * self.pace_ms);
+        let (clients, publish_interval_ms) = (5 * self.clients, 3 * self.publish_interval_ms);
         let users = clients / 2;
-        Self { clients, users, pace_ms, channels: 1, subscriptions: 1, ..self }
+        Self { clients, users, publish_interval_ms, channels: 1, subscriptions: 1, ..self }
     }
 
     /// With large publications: within seconds, more waits for a client that reads nothing than a node keeps
     /// for it.
     pub(crate) fn with_large_publications(self) -> Self {
-        Self { padding: LARGE_BYTES, ..self }
+        Self { padding: LARGE_PAYLOAD_BYTES, ..self }
     }
 
     /// With publications that soon expire.
-    pub(crate) fn with_short_histories(self) -> Self {
-        Self { kept_for: SHORT, ..self }
+    pub(crate) fn with_short_history_ttl(self) -> Self {
+        Self { history_ttl: SHORT_HISTORY_TTL, ..self }
     }
 
     /// With channels that keep few publications. Each half of the cluster has enough nodes for all copies, and
     /// serves.
     pub(crate) fn with_small_histories(self) -> Self {
-        Self { kept: FEW, copies: 2, partition: Partition::Serve, ..self }
+        Self { history_size: SMALL_HISTORY_SIZE, copies: 2, partition: Partition::Serve, ..self }
     }
 
     /// With attributes.
@@ -149,27 +149,27 @@ impl Setup {
 
     /// With a disk for each node.
     pub(crate) fn with_disks(self) -> Self {
-        Self { disks: Some(PathBuf::from("data")), ..self }
+        Self { data_dir: Some(PathBuf::from("data")), ..self }
     }
 
     /// On machines whose clocks differ.
-    pub(crate) fn with_clocks_that_differ(self) -> Self {
-        Self { skewed: true, ..self }
+    pub(crate) fn with_clock_skew(self) -> Self {
+        Self { clock_skew: true, ..self }
     }
 
     /// Beside another cluster.
-    pub(crate) fn with_strangers(self) -> Self {
-        Self { strangers: STRANGERS, ..self }
+    pub(crate) fn with_foreign_cluster(self) -> Self {
+        Self { foreign_nodes: FOREIGN_NODES, ..self }
     }
 
     /// The machines of the other cluster.
-    pub(crate) fn strangers(&self) -> Range<usize> {
-        self.nodes..self.nodes + self.strangers
+    pub(crate) fn foreign_machines(&self) -> Range<usize> {
+        self.nodes..self.nodes + self.foreign_nodes
     }
 
     /// How many machines there are. Not all run nodes.
     pub(crate) fn machines(&self) -> usize {
-        self.nodes + GUESTS_MAX
+        self.nodes + EXTRA_NODES_MAX
     }
 
     pub(crate) fn channel(&self, number: usize) -> Channel {
@@ -191,21 +191,21 @@ impl Setup {
 
     /// How long a client may be away, in milliseconds, so that one answer carries all that it missed of a
     /// channel that is twice as busy as the others.
-    pub(crate) fn absence_ms_max(&self) -> u64 {
+    pub(crate) fn offline_ms_max(&self) -> u64 {
         let busiest = 2 * self.clients as u64;
-        READ_LEN_MAX as u64 * self.pace_ms * self.channels as u64 / busiest
+        READ_LEN_MAX as u64 * self.publish_interval_ms * self.channels as u64 / busiest
     }
 
     /// The longest fault, in milliseconds, that keeps no client away for longer than that.
     pub(crate) fn outage_ms_max(&self) -> u64 {
-        self.absence_ms_max().saturating_sub(BACK_MS)
+        self.offline_ms_max().saturating_sub(RECOVERY_MS)
     }
 
     /// The configuration of the node of the other cluster on a machine.
-    pub(super) fn config_of_stranger(&self, machine: usize) -> Config {
+    pub(super) fn foreign_config(&self, machine: usize) -> Config {
         Config {
-            name: name(machine - self.nodes).parse().expect("a letter and a number"),
-            secret: Some(SecretText::new(SECRET_OF_STRANGERS)),
+            name: node_name(machine - self.nodes).parse().expect("a letter and a number"),
+            secret: Some(SecretString::new(FOREIGN_SECRET)),
             // Most of its seeds are in the other cluster, so it would never have a majority.
             partition: Partition::Serve,
             ..self.config(machine, true)
@@ -215,8 +215,8 @@ impl Setup {
     /// The configuration of a node. With `join`, it has the addresses of all others.
     pub(crate) fn config(&self, node: usize, join: bool) -> Config {
         let chat = Namespace {
-            history_size: self.kept,
-            history_ttl: self.kept_for,
+            history_size: self.history_size,
+            history_ttl: self.history_ttl,
             recovery: true,
             allow_subscribe: true,
             allow_publish: true,
@@ -225,18 +225,18 @@ impl Setup {
             ..Namespace::default()
         };
         let inbox = Namespace { presence: false, allow_presence: false, ..chat.clone() };
-        let all = self.nodes + self.strangers;
-        let seeds = (0..all).filter(|other| join && *other != node);
+        let total_nodes = self.nodes + self.foreign_nodes;
+        let seeds = (0..total_nodes).filter(|other| join && *other != node);
         let mut config = Config {
-            name: name(node).parse().expect("a letter and a number"),
+            name: node_name(node).parse().expect("a letter and a number"),
             listen: client_address(node),
             mesh_listen: Some(MeshListen(mesh_address(node))),
             join: seeds.map(|other| seed(mesh_address(other))).collect(),
-            secret: Some(SecretText::new(SECRET)),
+            secret: Some(SecretString::new(SECRET)),
             slots: self.slots,
             copies: self.copies,
             partition: self.partition,
-            data_dir: self.disks.clone(),
+            data_dir: self.data_dir.clone(),
             client: config::ClientConfig {
                 allow_anonymous: true,
                 allow_sessions: self.attributes,
@@ -248,7 +248,7 @@ impl Setup {
         if config.data_dir.is_some() {
             config.data_sync = Duration::ZERO;
         }
-        config.token.hmac_secret = Some(SecretText::new(TOKEN_KEY));
+        config.token.hmac_secret = Some(SecretString::new(TOKEN_KEY));
         config.channels.inbox = inbox;
         config.channels.namespaces.insert("chat".to_owned(), chat);
         config
@@ -259,7 +259,7 @@ fn seed(address: SocketAddr) -> HostPort {
     HostPort { host: address.ip().to_string(), port: address.port() }
 }
 
-pub(crate) fn name(node: usize) -> String {
+pub(crate) fn node_name(node: usize) -> String {
     format!("n{node}")
 }
 

@@ -12,52 +12,52 @@ const LINES_MAX: usize = 400;
 
 /// All parts of a run that have something to tell share it.
 #[derive(Clone, Default)]
-pub(crate) struct Trace(Arc<Mutex<Told>>);
+pub(crate) struct Trace(Arc<Mutex<State>>);
 
 #[derive(Default)]
-struct Told {
+struct State {
     hash: Xxh3,
     datagrams: u64,
     lines: VecDeque<String>,
     /// How much is printed as it comes: nothing (0), the timeline (1), or every event, too (2).
-    aloud: u8,
+    verbosity: u8,
 }
 
 impl Trace {
-    pub(crate) fn new(aloud: u8) -> Self {
-        Self(Arc::new(Mutex::new(Told { aloud, ..Told::default() })))
+    pub(crate) fn new(verbosity: u8) -> Self {
+        Self(Arc::new(Mutex::new(State { verbosity, ..State::default() })))
     }
 
     /// Adds a datagram that was sent to the fingerprint.
-    pub(crate) fn datagram(&self, from: u32, to: u32, length: usize) {
-        let mut told = self.lock();
-        told.datagrams += 1;
-        told.hash.update(&now_ms().to_le_bytes());
-        told.hash.update(&from.to_le_bytes());
-        told.hash.update(&to.to_le_bytes());
-        told.hash.update(&(length as u32).to_le_bytes());
+    pub(crate) fn record_datagram(&self, from: u32, to: u32, length: usize) {
+        let mut state = self.lock();
+        state.datagrams += 1;
+        state.hash.update(&now_ms().to_le_bytes());
+        state.hash.update(&from.to_le_bytes());
+        state.hash.update(&to.to_le_bytes());
+        state.hash.update(&(length as u32).to_le_bytes());
     }
 
     /// Adds an event to the fingerprint alone.
-    pub(crate) fn event(&self, event: impl fmt::Display) {
+    pub(crate) fn log_verbose(&self, event: impl fmt::Display) {
         self.add(&event, 2);
     }
 
     /// Adds an event to the fingerprint and the timeline.
-    pub(crate) fn tell(&self, event: impl fmt::Display) {
+    pub(crate) fn log(&self, event: impl fmt::Display) {
         let line = self.add(&event, 1);
-        let mut told = self.lock();
-        if told.lines.len() == LINES_MAX {
-            told.lines.pop_front();
+        let mut state = self.lock();
+        if state.lines.len() == LINES_MAX {
+            state.lines.pop_front();
         }
-        told.lines.push_back(line);
+        state.lines.push_back(line);
     }
 
     fn add(&self, event: &impl fmt::Display, level: u8) -> String {
         let line = format!("{:>8} ms  {event}", now_ms());
-        let mut told = self.lock();
-        told.hash.update(line.as_bytes());
-        if told.aloud >= level {
+        let mut state = self.lock();
+        state.hash.update(line.as_bytes());
+        if state.verbosity >= level {
             println!("{line}");
         }
         line
@@ -73,14 +73,14 @@ impl Trace {
 
     /// The end of the timeline; nothing if it has been printed already.
     pub(crate) fn timeline(&self) -> String {
-        let told = self.lock();
-        if told.aloud > 0 {
+        let state = self.lock();
+        if state.verbosity > 0 {
             return String::new();
         }
-        told.lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
+        state.lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Told> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,7 +1,7 @@
 //! Numbers all plans of one length for a cluster, so that they can be run in turn or sampled evenly.
 use clap::ValueEnum as _;
 
-use super::plan::{Cluster, Fault, Plan, Step, Writers};
+use super::plan::{ClusterSpec, Fault, Plan, Step, Writers};
 
 /// Just after the nodes have noticed, after their waits for missing nodes, after the stable membership has changed, and
 /// after tombstones have ended.
@@ -12,21 +12,21 @@ const ROLES_MAX: usize = 4;
 const STRIDE: u128 = (1 << 61) - 1;
 
 /// The clusters for which plans are made.
-pub(super) fn clusters() -> impl Iterator<Item = Cluster> {
+pub(super) fn clusters() -> impl Iterator<Item = ClusterSpec> {
     let settings = [(true, false), (false, false), (true, true), (false, true)];
-    let both = |(majority, disks)| [3, 5].map(|nodes| Cluster { nodes, majority, disks });
+    let both = |(majority, disks)| [3, 5].map(|nodes| ClusterSpec { nodes, majority, disks });
     settings.into_iter().flat_map(both)
 }
 
 /// All plans of one length for a cluster.
 pub(super) struct PlanSpace {
-    cluster: Cluster,
+    cluster: ClusterSpec,
     /// The choices for each step.
     choices: Vec<Vec<Step>>,
 }
 
 impl PlanSpace {
-    pub(super) fn new(cluster: Cluster, length: usize) -> Self {
+    pub(super) fn new(cluster: ClusterSpec, length: usize) -> Self {
         Self { cluster, choices: (0..length).map(|step| steps(cluster, step == 0)).collect() }
     }
 
@@ -35,17 +35,17 @@ impl PlanSpace {
     }
 
     /// At most so many different plans. Each `round` gives the next ones.
-    pub(super) fn sample(&self, most: u64, round: u64) -> impl Iterator<Item = Plan> {
-        let (count, most) = (self.count(), u128::from(most));
-        let first = u128::from(round) * most;
-        let turns = first..first + count.min(most);
-        turns.map(move |turn| self.plan((turn % count).wrapping_mul(STRIDE) % count))
+    pub(super) fn sample(&self, max: u64, round: u64) -> impl Iterator<Item = Plan> {
+        let (count, max) = (self.count(), u128::from(max));
+        let first = u128::from(round) * max;
+        let indices = first..first + count.min(max);
+        indices.map(move |index| self.plan((index % count).wrapping_mul(STRIDE) % count))
     }
 
-    fn plan(&self, mut number: u128) -> Plan {
+    fn plan(&self, mut index: u128) -> Plan {
         let steps = self.choices.iter().map(|steps| {
-            let choice = number % steps.len() as u128;
-            number /= steps.len() as u128;
+            let choice = index % steps.len() as u128;
+            index /= steps.len() as u128;
             steps[choice as usize].clone()
         });
         Plan { cluster: self.cluster, steps: steps.collect() }
@@ -53,7 +53,7 @@ impl PlanSpace {
 }
 
 /// Everything that a step can be.
-fn steps(cluster: Cluster, is_first: bool) -> Vec<Step> {
+fn steps(cluster: ClusterSpec, is_first: bool) -> Vec<Step> {
     let mut steps = Vec::new();
     for (overlaps, fault, roles) in faults(cluster, is_first) {
         for wait_ms in WAITS_MS {
@@ -64,13 +64,13 @@ fn steps(cluster: Cluster, is_first: bool) -> Vec<Step> {
     steps
 }
 
-fn faults(cluster: Cluster, is_first: bool) -> Vec<(bool, Fault, Vec<usize>)> {
+fn faults(cluster: ClusterSpec, is_first: bool) -> Vec<(bool, Fault, Vec<usize>)> {
     let roles = cluster.nodes.min(ROLES_MAX);
     let pairs = (0..roles).flat_map(|second| (0..second).map(move |first| vec![first, second]));
     let sets: Vec<Vec<usize>> = (0..roles).map(|role| vec![role]).chain(pairs).collect();
     let mut faults = if is_first { vec![] } else { vec![(false, Fault::Heal, vec![])] };
     for &fault in Fault::value_variants() {
-        let fits = |roles: &&Vec<usize>| match fault {
+        let is_applicable = |roles: &&Vec<usize>| match fault {
             // A cut of more nodes is one of the others.
             Fault::Cut => 2 * roles.len() < cluster.nodes,
             Fault::Isolate => roles.len() > 1,
@@ -79,7 +79,7 @@ fn faults(cluster: Cluster, is_first: bool) -> Vec<(bool, Fault, Vec<usize>)> {
             Fault::Restart => roles.len() == 1,
             Fault::Heal => false,
         };
-        for roles in sets.iter().filter(fits) {
+        for roles in sets.iter().filter(is_applicable) {
             faults.push((false, fault, roles.clone()));
             faults.extend((!is_first).then(|| (true, fault, roles.clone())));
         }
@@ -94,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_of_samples_give_each_plan_once() {
-        let space = PlanSpace::new(Cluster { nodes: 3, majority: true, disks: false }, 1);
+    fn successive_samples_cover_each_plan_once() {
+        let space = PlanSpace::new(ClusterSpec { nodes: 3, majority: true, disks: false }, 1);
         assert_eq!(space.count(), 27 * 4 * 4);
         let plans = (0..4).flat_map(|round| space.sample(27 * 4, round));
         let plans: BTreeSet<String> = plans.map(|plan| plan.to_string()).collect();

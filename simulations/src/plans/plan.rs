@@ -17,13 +17,13 @@ const NODES: RangeInclusive<usize> = 2..=9;
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Plan {
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: ClusterSpec,
     pub(crate) steps: Vec<Step>,
 }
 
 /// The nodes and their settings. They keep two copies, and each has all others as seeds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterSpec {
     pub(crate) nodes: usize,
     /// Whether `partition` is `majority`.
     pub(crate) majority: bool,
@@ -77,7 +77,7 @@ pub(crate) enum Writers {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Cluster { nodes, majority, disks } = self.cluster;
+        let ClusterSpec { nodes, majority, disks } = self.cluster;
         let partition = if majority { "majority" } else { "serve" };
         let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
         write!(f, "{nodes} {partition}{}: {}", if disks { " disks" } else { "" }, steps.join("; "))
@@ -107,46 +107,46 @@ impl FromStr for Plan {
     }
 }
 
-fn parse_cluster(text: &str) -> anyhow::Result<Cluster> {
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let [nodes, partition @ ("serve" | "majority"), ref disks @ ..] = words[..] else {
+fn parse_cluster(text: &str) -> anyhow::Result<ClusterSpec> {
+    let tokens: Vec<&str> = text.split_whitespace().collect();
+    let [nodes, partition @ ("serve" | "majority"), ref disks @ ..] = tokens[..] else {
         bail!("{text:?} is no cluster: expected NODES serve|majority [disks]");
     };
     ensure!(matches!(disks, [] | ["disks"]), "expected `disks` or a colon after {partition:?}");
     let nodes = nodes.parse().ok().filter(|nodes| NODES.contains(nodes));
     let nodes = nodes.with_context(|| format!("expected a number of nodes within {NODES:?}"))?;
-    Ok(Cluster { nodes, majority: partition == "majority", disks: !disks.is_empty() })
+    Ok(ClusterSpec { nodes, majority: partition == "majority", disks: !disks.is_empty() })
 }
 
-fn parse_step(text: &str, cluster: Cluster) -> anyhow::Result<Step> {
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let (fault, roles, wait, writers) = match words[..] {
+fn parse_step(text: &str, cluster: ClusterSpec) -> anyhow::Result<Step> {
+    let tokens: Vec<&str> = text.split_whitespace().collect();
+    let (fault, roles, wait, writers) = match tokens[..] {
         [fault @ "heal", wait, writers] => (fault, "", wait, writers),
         [fault, roles, wait, writers] => (fault, roles, wait, writers),
         _ => bail!("{text:?} is no step: expected one like \"cut ab 6s both\""),
     };
-    let role = |letter: char| {
-        let role = ('a'..='z').take(cluster.nodes).position(|known| known == letter);
-        role.with_context(|| format!("{} nodes have no role {letter:?}", cluster.nodes))
+    let role = |packet: char| {
+        let role = ('a'..='z').take(cluster.nodes).position(|known| known == packet);
+        role.with_context(|| format!("{} nodes have no role {packet:?}", cluster.nodes))
     };
     let seconds: Option<u16> = wait.strip_suffix('s').and_then(|number| number.parse().ok());
     let seconds = seconds.filter(|seconds| *seconds > 0);
     let seconds = seconds.with_context(|| format!("{wait:?} is no wait: expected one like 6s"))?;
     let step = Step {
         overlaps: fault.starts_with('+'),
-        fault: parse_word(fault.trim_start_matches('+'))?,
+        fault: parse_keyword(fault.trim_start_matches('+'))?,
         roles: roles.chars().map(role).collect::<anyhow::Result<_>>()?,
         wait_ms: u64::from(seconds) * 1_000,
-        writers: parse_word(writers)?,
+        writers: parse_keyword(writers)?,
     };
     ensure!(step.fault != Fault::Wipe || cluster.disks, "only nodes with disks can be wiped");
     Ok(step)
 }
 
-fn parse_word<T: ValueEnum + fmt::Debug>(word: &str) -> anyhow::Result<T> {
+fn parse_keyword<T: ValueEnum + fmt::Debug>(token: &str) -> anyhow::Result<T> {
     let known = || format!("{:?}", T::value_variants()).to_lowercase();
-    T::from_str(word, false)
-        .map_err(|_| anyhow!("{word:?} is unknown: expected one of {}", known()))
+    T::from_str(token, false)
+        .map_err(|_| anyhow!("{token:?} is unknown: expected one of {}", known()))
 }
 
 #[cfg(test)]
@@ -154,13 +154,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_read_as_it_is_printed() {
+    fn a_plan_round_trips_through_its_text() {
         let text = "5 majority disks: cut ab 15s both; +wipe a 300s inside; heal 1s nobody";
         assert_eq!(text.parse::<Plan>().unwrap().to_string(), text);
     }
 
     #[test]
-    fn a_wrong_plan_is_refused() {
+    fn an_invalid_plan_is_rejected() {
         let steps = ["", "cut d 6s both", "cut a 0s both", "burn a 6s both", "wipe a 6s both"];
         for step in steps {
             assert!(format!("3 serve: {step}").parse::<Plan>().is_err(), "{step}");

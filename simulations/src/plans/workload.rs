@@ -15,7 +15,7 @@ pub(super) const CONSTANT: usize = 3;
 pub(super) const FIRST_LOCK: usize = 4;
 
 /// When clients act, in milliseconds after the fault: at once, while nodes notice it, and after their waits.
-pub(crate) const MOMENTS_MS: [u64; 8] = [0, 400, 650, 700, 750, 900, 5_000, 12_000];
+pub(crate) const OFFSETS_MS: [u64; 8] = [0, 400, 650, 700, 750, 900, 5_000, 12_000];
 /// The moments with writes.
 const WRITES_MS: [u64; 4] = [0, 700, 5_000, 12_000];
 /// The moments with transfers.
@@ -36,19 +36,19 @@ pub(crate) enum Side {
 }
 
 /// The writes before the first fault.
-pub(crate) fn opening() -> Vec<Invocation> {
+pub(crate) fn initial_writes() -> Vec<Invocation> {
     [COUNTER, SESSION, CONSTANT].map(|history| (history, Operation::Set(0, 100))).into()
 }
 
 /// The writes of one side in a moment of a step.
-pub(crate) fn writes(step: usize, writers: Writers, side: Side, moment: u64) -> Vec<Invocation> {
+pub(crate) fn writes(step: usize, writers: Writers, side: Side, offset_ms: u64) -> Vec<Invocation> {
     let writes = match writers {
         Writers::Nobody => false,
-        Writers::Inside => side == Side::Inside && moment < EARLY_MS,
+        Writers::Inside => side == Side::Inside && offset_ms < EARLY_MS,
         Writers::Outside => side == Side::Outside,
         Writers::Both => true,
     };
-    if !writes || !WRITES_MS.contains(&moment) {
+    if !writes || !WRITES_MS.contains(&offset_ms) {
         return Vec::new();
     }
     // Each writer has amounts of its own, so that no write can pass for another.
@@ -60,8 +60,8 @@ pub(crate) fn writes(step: usize, writers: Writers, side: Side, moment: u64) -> 
     if side == Side::Outside {
         writes.push((SESSION, Operation::Delete(0)));
     }
-    if let Some(turn) = TRANSFERS_MS.iter().position(|at| *at == moment) {
-        let amount = TRANSFER_BASE.pow(2 * writer + turn as u32);
+    if let Some(index) = TRANSFERS_MS.iter().position(|at| *at == offset_ms) {
+        let amount = TRANSFER_BASE.pow(2 * writer + index as u32);
         let from = side as usize;
         writes.push((ACCOUNTS, Operation::Transfer { from, to: from + 1, amount }));
     }
@@ -69,13 +69,13 @@ pub(crate) fn writes(step: usize, writers: Writers, side: Side, moment: u64) -> 
 }
 
 /// The reads of each node in a moment. Reads of one key aren't logged, so they repair nothing.
-pub(crate) fn reads(moment: u64) -> Vec<Invocation> {
-    let histories = if moment < EARLY_MS { &[COUNTER][..] } else { &[COUNTER, SESSION] };
+pub(crate) fn reads(offset_ms: u64) -> Vec<Invocation> {
+    let histories = if offset_ms < EARLY_MS { &[COUNTER][..] } else { &[COUNTER, SESSION] };
     histories.iter().map(|history| (*history, Operation::Read(vec![0]))).collect()
 }
 
 /// The requests of each node after the faults. The read of the accounts is a transaction, so it needs a commit.
-pub(crate) fn closing(steps: usize) -> Vec<Invocation> {
+pub(crate) fn final_reads(steps: usize) -> Vec<Invocation> {
     let keys = |history| if history == ACCOUNTS { vec![0, 1, 2] } else { vec![0] };
     (0..FIRST_LOCK + steps).map(|history| (history, Operation::Read(keys(history)))).collect()
 }

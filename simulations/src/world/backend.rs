@@ -8,26 +8,26 @@ use anyhow::{Context as _, bail};
 use rand::Rng;
 
 use orbweb::delivery::event::Event;
-use orbweb::protocol::backend::{EventBatch, EventKind, Wanted};
+use orbweb::protocol::backend::{EventBatch, EventFilter, EventKind};
 use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::{ClientId, Incarnation, Slot};
 
-use super::{Due, World};
-use crate::checkers::attendance::Person;
-use crate::checkers::{kept, reported};
+use super::{SimEvent, World};
+use crate::checkers::online_status::TrackedUser;
+use crate::checkers::{durability, publication_events};
 
 /// The share of batches that don't arrive, and of those whose answer is lost.
-const LOST: f64 = 0.2;
-const UNANSWERED: f64 = 0.1;
+const REQUEST_LOSS: f64 = 0.2;
+const RESPONSE_LOSS: f64 = 0.1;
 /// Channels of which the backend is told each publication.
-const REPORTED: &str = "reported:";
+const WEBHOOK_PREFIX: &str = "reported:";
 /// How long the backend takes.
-const ANSWER_MS: Range<u64> = 1..300;
+const RESPONSE_MS: Range<u64> = 1..300;
 
 /// The events that the backend of a run with people wants.
-pub(super) fn wanted() -> Wanted {
+pub(super) fn event_filter() -> EventFilter {
     let only = |name: &str| Some(Arc::new(BTreeSet::from([name.to_owned()])));
-    Wanted {
+    EventFilter {
         users: true,
         connections: true,
         namespaces: only("visited"),
@@ -37,46 +37,48 @@ pub(super) fn wanted() -> Wanted {
 }
 
 /// The channel whose publications the backend is told of, one for each user.
-pub(super) fn reported(person: usize) -> Channel {
-    Channel::parse(&format!("{REPORTED}{person}")).expect("a short name")
+pub(super) fn webhook_channel(user_index: usize) -> Channel {
+    Channel::parse(&format!("{WEBHOOK_PREFIX}{user_index}")).expect("a short name")
 }
 
-pub(super) fn is_reported(channel: &Channel) -> bool {
-    channel.as_str().starts_with(REPORTED)
+pub(super) fn has_publication_webhook(channel: &Channel) -> bool {
+    channel.as_str().starts_with(WEBHOOK_PREFIX)
 }
 
 impl World {
-    pub(super) fn tell_backend(
+    pub(super) fn send_webhook_batch(
         &mut self,
         node: Incarnation,
         batch: EventBatch,
     ) -> anyhow::Result<()> {
         let EventBatch { slot, number, events } = batch;
-        if !self.quiet && self.random.random_bool(LOST) {
+        if !self.quiet && self.rng.random_bool(REQUEST_LOSS) {
             self.outcome.mark("event lost on its way", events.len() as u64);
             return Ok(());
         }
-        let strict = self.swarm.scenario.is_strict();
+        let strict = self.config.scenario.is_strict();
         for event in events {
             self.log(format_args!("{node:?} tells the backend {event:?}"));
             self.outcome.mark("event told", 1);
-            self.clients.events.check(&event)?;
+            self.clients.event_ids.check(&event)?;
             let at = self.now - event.ago_ms;
-            let (subject, came) = match event.kind {
+            let (subject, present) = match event.kind {
                 EventKind::Online { user } => (user, true),
                 EventKind::Offline { user } => (user, false),
                 EventKind::Connected { user, client } => {
-                    self.hear_of_connection((&user, client), (&event.id, true), at)?;
+                    self.check_connection_event((&user, client), (&event.id, true), at)?;
                     continue;
                 }
                 EventKind::Disconnected { user, client } => {
-                    self.hear_of_connection((&user, client), (&event.id, false), at)?;
+                    self.check_connection_event((&user, client), (&event.id, false), at)?;
                     continue;
                 }
                 EventKind::Published { channel, message, .. } => {
                     self.outcome.mark("publication told", 1);
-                    let payload = kept::payload(&message.data)?;
-                    self.clients.reported.hear(&event.id, &channel, payload, strict)?;
+                    let payload = durability::parse_payload(&message.data)?;
+                    self.clients
+                        .publication_events
+                        .check_event(&event.id, &channel, payload, strict)?;
                     continue;
                 }
                 EventKind::Occupied { channel } => (channel.to_string(), true),
@@ -86,71 +88,75 @@ impl World {
                 }
                 EventKind::Dropped { count } => {
                     self.outcome.mark("event dropped", 1);
-                    self.clients.reported.miss(&event.id, count);
-                    for person in &mut self.clients.people {
-                        person.heard.miss();
-                        person.connections.miss();
+                    self.clients.publication_events.record_dropped(&event.id, count);
+                    for tracked in &mut self.clients.tracked_users {
+                        tracked.webhook_events.record_gap();
+                        tracked.connections.record_gap();
                     }
                     continue;
                 }
             };
             let now = self.now;
-            self.person_named(&subject)?.hear((&event.id, came), at, now, strict)?;
+            self.tracked_user(&subject)?.check_event((&event.id, present), at, now, strict)?;
         }
-        if self.quiet || !self.random.random_bool(UNANSWERED) {
-            let wait = self.random.random_range(ANSWER_MS);
-            self.plan(Due::Confirm(node, slot, number), wait);
+        if self.quiet || !self.rng.random_bool(RESPONSE_LOSS) {
+            let delay_ms = self.rng.random_range(RESPONSE_MS);
+            self.schedule(SimEvent::AckWebhook(node, slot, number), delay_ms);
         }
         Ok(())
     }
 
     /// The user that an event is about, or whose channel it is about.
-    fn person_named(&mut self, subject: &str) -> anyhow::Result<&mut Person> {
-        let digits = subject.trim_start_matches(|letter: char| !letter.is_ascii_digit());
+    fn tracked_user(&mut self, subject: &str) -> anyhow::Result<&mut TrackedUser> {
+        let digits = subject.trim_start_matches(|character: char| !character.is_ascii_digit());
         // Users whose records are changed never connect.
-        let person = self.clients.people.get_mut(digits.parse::<usize>()?);
-        person.with_context(|| format!("I9: an event about {subject}"))
+        let tracked = self.clients.tracked_users.get_mut(digits.parse::<usize>()?);
+        tracked.with_context(|| format!("I9: an event about {subject}"))
     }
 
-    fn hear_of_connection(
+    fn check_connection_event(
         &mut self,
         (user, client): (&str, ClientId),
         event: (&str, bool),
         at: u64,
     ) -> anyhow::Result<()> {
         self.outcome.mark("connection told", 1);
-        let strict = self.swarm.scenario.is_strict();
-        let node = self.person_named(user)?.at.filter(|(_, at)| *at == client);
+        let strict = self.config.scenario.is_strict();
+        let node = self.tracked_user(user)?.connection.filter(|(_, at)| *at == client);
         let dead = node.is_some_and(|(node, _)| !self.nodes.contains_key(&node));
-        let person = self.person_named(user)?;
-        let gone = dead || person.has_hung(at);
-        person.connections.hear(client, event, at, (gone, strict))
+        let tracked = self.tracked_user(user)?;
+        let node_suspected = dead || tracked.was_paused(at);
+        tracked.connections.check_event(client, event, at, (node_suspected, strict))
     }
 
     /// Publishes something of which the backend is told.
-    pub(super) fn report(&mut self, person: usize) -> anyhow::Result<()> {
-        let Some(node) = self.any_up() else { return Ok(()) };
-        self.publish_on(node, reported(person), true)
+    pub(super) fn publish_with_webhook(&mut self, user_index: usize) -> anyhow::Result<()> {
+        let Some(node) = self.random_up_node() else { return Ok(()) };
+        self.publish_on(node, webhook_channel(user_index), true)
     }
 
     /// At the end, the backend knows all that was acknowledged, and has heard it in order.
-    pub(super) fn check_reported(&self) -> anyhow::Result<()> {
-        self.clients.reported.check_told(self.now)?;
-        if self.swarm.scenario.is_strict() {
-            for (channel, told) in self.clients.reported.told() {
-                let stream = kept::stream(&self.heard(), channel, self.swarm.slots)?;
-                reported::check_order(channel, told, &stream)?;
+    pub(super) fn check_publication_events(&self) -> anyhow::Result<()> {
+        self.clients.publication_events.check_all_received(self.now)?;
+        if self.config.scenario.is_strict() {
+            for (channel, received) in self.clients.publication_events.received() {
+                let stream = durability::stream_payloads(
+                    &self.reachable_nodes(),
+                    channel,
+                    self.config.slots,
+                )?;
+                publication_events::check_order(channel, received, &stream)?;
             }
         }
         Ok(())
     }
 
-    pub(super) fn confirm(
+    pub(super) fn ack_webhook_batch(
         &mut self,
         node: Incarnation,
         slot: Slot,
         number: u64,
     ) -> anyhow::Result<()> {
-        self.tell(node, Event::Told { slot, number })
+        self.dispatch(node, Event::WebhooksAcked { slot, number })
     }
 }

@@ -7,76 +7,76 @@ use rand::Rng;
 
 use orbweb::api::{NodeReport, NodeState};
 use orbweb::config::{Config, Partition};
-use orbweb::data_dir::FolderContents;
-use orbweb::ownership::replay::OnDisk;
+use orbweb::data_dir::DataDirContents;
+use orbweb::maintenance::recovery::{RecoveryStep, next_step};
+use orbweb::maintenance::restart_quorum::RestartQuorum;
+use orbweb::ownership::replay::RecoveredState;
 use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::Incarnation;
-use orbweb::upkeep::enough::Enough;
-use orbweb::upkeep::recovery::{RecoveryStep, step};
 
-use super::disks::{SYNC_MS, SYNCS_MS};
-use super::{Due, Node, World};
-use crate::checkers::epochs::Epochs;
-use crate::checkers::{disks, kept};
+use super::disks::{SYNC_DURATION_MS_MAX, SYNC_INTERVAL_MS};
+use super::{Node, SimEvent, World};
+use crate::checkers::epochs::EpochChecker;
+use crate::checkers::{disks, durability};
 use crate::disk::Disk;
 use crate::membership::{State, node_id};
 
 /// Between two blackouts.
-const BLACKOUT_EVERY_MS: Range<u64> = 1_500..4_000;
+const BLACKOUT_INTERVAL_MS: Range<u64> = 1_500..4_000;
 /// The nodes are ready within this time after a blackout.
-const BACK_MS: u64 = 5_000;
+const RECOVERY_MS: u64 = 5_000;
 /// How long nodes wait for each other.
-const WAIT_MS: u64 = 1_500;
+const PEER_WAIT_MS: u64 = 1_500;
 /// A disk that comes back late does so within this time.
 const LATE_MS: Range<u64> = 6_000..9_000;
 /// How often a waiting node looks for the others.
-const LOOK_MS: u64 = 50;
+const POLL_INTERVAL_MS: u64 = 50;
 
 /// The fate of one disk when all lose their power.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
-    Fine,
+enum DiskFault {
+    Healthy,
     Wiped,
-    Flipped,
-    Old,
+    Corrupted,
+    Outdated,
     Full,
     Late,
 }
 
 /// A node that is on again, and waits for the others.
-struct Waiting {
+struct RecoveringNode {
     since: u64,
-    kept: OnDisk,
+    recovered: RecoveredState,
 }
 
 /// The power supply of a run.
 #[derive(Default)]
 pub(super) struct Power {
-    waiting: BTreeMap<usize, Waiting>,
+    waiting: BTreeMap<usize, RecoveringNode>,
     /// An earlier state of a disk.
-    old: Option<(usize, Disk)>,
+    old_disk: Option<(usize, Disk)>,
     /// Whether a node came back after others had gone on without it. Then publications may come twice.
     pub(super) was_late: bool,
     /// The times when all nodes were down, or waited for each other. The last one may not be over.
     outages: Vec<Range<u64>>,
-    epochs: Epochs,
+    epochs: EpochChecker,
 }
 
 impl Power {
     /// How long the cluster had lived at some time.
-    pub(super) fn lived_ms(&self, at: u64) -> u64 {
-        let before = self.outages.iter().filter(|off| off.start < at);
-        at - before.map(|off| off.end.min(at) - off.start).sum::<u64>()
+    pub(super) fn uptime_ms(&self, at: u64) -> u64 {
+        let before = self.outages.iter().filter(|outage| outage.start < at);
+        at - before.map(|outage| outage.end.min(at) - outage.start).sum::<u64>()
     }
 
     /// Whether nodes still wait for others before they use their disks. Those that have begun hold back meanwhile, as
-    /// `Lookout` has them do: otherwise they'd take slots whose latest data only such a disk has.
-    pub(super) fn holds_back(&self) -> bool {
+    /// `ClusterStateBuilder` has them do: otherwise they'd take slots whose latest data only such a disk has.
+    pub(super) fn is_recovering(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Whether all nodes were down before.
-    pub(super) fn was_off(&self) -> bool {
+    pub(super) fn had_outage(&self) -> bool {
         !self.outages.is_empty()
     }
 }
@@ -84,143 +84,174 @@ impl Power {
 impl World {
     /// Lets all nodes lose their power soon, if all copies are there by now.
     pub(super) fn blackout(&mut self) -> anyhow::Result<()> {
-        if self.now + BACK_MS > self.swarm.faulty_ms {
+        if self.now + RECOVERY_MS > self.config.fault_phase_ms {
             return Ok(());
         }
-        if !self.is_whole() || self.nodes.len() < self.swarm.nodes {
-            self.plan(Due::Blackout, LOOK_MS);
+        if !self.is_healthy() || self.nodes.len() < self.config.nodes {
+            self.schedule(SimEvent::Blackout, POLL_INTERVAL_MS);
             return Ok(());
         }
         let all: Vec<usize> = self.nodes.values().map(|node| node.number).collect();
-        let chosen = all[self.random.random_range(0..all.len())];
-        let fates = [Fate::Fine, Fate::Wiped, Fate::Flipped, Fate::Old, Fate::Full, Fate::Late];
-        let mut fate = fates[self.random.random_range(0..fates.len())];
-        if fate == Fate::Late && self.now + LATE_MS.end + BACK_MS > self.swarm.faulty_ms {
-            fate = Fate::Wiped;
+        let chosen = all[self.rng.random_range(0..all.len())];
+        let disk_faults = [
+            DiskFault::Healthy,
+            DiskFault::Wiped,
+            DiskFault::Corrupted,
+            DiskFault::Outdated,
+            DiskFault::Full,
+            DiskFault::Late,
+        ];
+        let mut disk_fault = disk_faults[self.rng.random_range(0..disk_faults.len())];
+        if disk_fault == DiskFault::Late
+            && self.now + LATE_MS.end + RECOVERY_MS > self.config.fault_phase_ms
+        {
+            disk_fault = DiskFault::Wiped;
         }
-        self.power.was_late |= fate == Fate::Late;
-        if fate == Fate::Full {
-            self.disks.all[&chosen].set_room(Some(self.random.random_range(0..2_000)));
+        self.power.was_late |= disk_fault == DiskFault::Late;
+        if disk_fault == DiskFault::Full {
+            self.disks.by_node[&chosen].set_free_bytes(Some(self.rng.random_range(0..2_000)));
             self.disks.full = Some(chosen);
         }
         // The copies that were made last must be synced, too. Nodes that wait for their disks tell of them only then.
-        let synced = if self.swarm.waits_for_disks { 0 } else { SYNC_MS + SYNCS_MS };
-        let wait = synced + self.random.random_range(0..500);
-        self.plan(Due::PowerLoss(chosen, fate as u8), wait);
+        let sync_delay_ms =
+            if self.config.sync_before_ack { 0 } else { SYNC_INTERVAL_MS + SYNC_DURATION_MS_MAX };
+        let delay_ms = sync_delay_ms + self.rng.random_range(0..500);
+        self.schedule(SimEvent::PowerLoss(chosen, disk_fault as u8), delay_ms);
         Ok(())
     }
 
     /// All nodes lose their power now. `chosen` is the node whose disk has a fate.
-    pub(super) fn lose_power(&mut self, chosen: usize, fate: u8) -> anyhow::Result<()> {
-        let is = |one: Fate| one as u8 == fate;
-        self.log(format_args!("all lose their power; n{chosen} has fate {fate}"));
+    pub(super) fn lose_power(&mut self, chosen: usize, disk_fault: u8) -> anyhow::Result<()> {
+        let is = |one: DiskFault| one as u8 == disk_fault;
+        self.log(format_args!("all lose their power; n{chosen} has fate {disk_fault}"));
         self.outcome.mark("blackout", 1);
-        if !self.swarm.waits_for_disks {
-            self.clients.forget_since(self.now.saturating_sub(SYNC_MS + SYNCS_MS));
+        if !self.config.sync_before_ack {
+            self.clients.unacknowledge_since(
+                self.now.saturating_sub(SYNC_INTERVAL_MS + SYNC_DURATION_MS_MAX),
+            );
         }
         let all: Vec<(Incarnation, usize)> =
             self.nodes.iter().map(|(node, n)| (*node, n.number)).collect();
         self.disks.logs.clear();
         self.disks.syncing.clear();
         self.power.outages.push(self.now..u64::MAX);
-        self.power.epochs.check(&self.clients, self.swarm.slots, self.now)?;
+        self.power.epochs.check(&self.clients, self.config.slots, self.now)?;
         self.disks.full = None;
-        let off_ms = self.random.random_range(50..1_000);
+        let outage_ms = self.rng.random_range(50..1_000);
         for (node, number) in all {
-            self.remove(node);
-            let disk = self.cut_off(number);
-            let mut wait = off_ms + self.random.random_range(0..1_000);
+            self.remove_node(node);
+            let disk = self.power_off_disk(number);
+            let mut delay_ms = outage_ms + self.rng.random_range(0..1_000);
             if number == chosen {
-                let old = self.power.old.take().filter(|(of, _)| *of == number);
-                if is(Fate::Flipped) {
-                    disk.flip(&mut self.random);
-                } else if is(Fate::Wiped) {
-                    self.disks.all.insert(number, Disk::default());
-                } else if is(Fate::Old) {
+                let old = self.power.old_disk.take().filter(|(owner, _)| *owner == number);
+                if is(DiskFault::Corrupted) {
+                    disk.flip_bit(&mut self.rng);
+                } else if is(DiskFault::Wiped) {
+                    self.disks.by_node.insert(number, Disk::default());
+                } else if is(DiskFault::Outdated) {
                     let old = old.map(|(_, disk)| disk).unwrap_or_default();
-                    self.disks.all.insert(number, old);
-                } else if is(Fate::Late) {
-                    wait = self.random.random_range(LATE_MS);
+                    self.disks.by_node.insert(number, old);
+                } else if is(DiskFault::Late) {
+                    delay_ms = self.rng.random_range(LATE_MS);
                 }
             }
-            self.plan(Due::PowerOn(number), wait);
+            self.schedule(SimEvent::PowerOn(number), delay_ms);
         }
-        let keeps = self.random.random_range(0..self.swarm.nodes);
-        self.power.old = self.disks.all.get(&keeps).map(|disk| (keeps, disk.copy()));
-        let wait = self.random.random_range(BLACKOUT_EVERY_MS) + BACK_MS;
-        self.plan(Due::Blackout, wait);
+        let snapshot_node = self.rng.random_range(0..self.config.nodes);
+        self.power.old_disk =
+            self.disks.by_node.get(&snapshot_node).map(|disk| (snapshot_node, disk.snapshot()));
+        let delay_ms = self.rng.random_range(BLACKOUT_INTERVAL_MS) + RECOVERY_MS;
+        self.schedule(SimEvent::Blackout, delay_ms);
         Ok(())
     }
 
     /// One node has lost its power, whether it ran or still waited for others.
     pub(super) fn power_off(&mut self, number: usize) {
         self.power.waiting.remove(&number);
-        self.cut_off(number);
+        self.power_off_disk(number);
     }
 
     /// A node has power again, and reads its disk.
     pub(super) fn power_on(&mut self, number: usize) -> anyhow::Result<()> {
-        let FolderContents { kept, damaged, .. } =
-            FolderContents::read(self.disks.all.entry(number).or_default())?;
+        let DataDirContents { on_disk: recovered, corrupt: damaged, .. } =
+            DataDirContents::read(self.disks.by_node.entry(number).or_default())?;
         self.outcome.mark("damaged file", damaged.len() as u64);
-        self.power.waiting.insert(number, Waiting { since: self.now, kept });
+        self.power.waiting.insert(number, RecoveringNode { since: self.now, recovered });
         self.recover(number)
     }
 
     /// Lets a node that has read its disk start, by the rule that nodes ship with.
     pub(super) fn recover(&mut self, number: usize) -> anyhow::Result<()> {
-        let Some(Waiting { since, kept }) = self.power.waiting.get(&number) else { return Ok(()) };
-        let report = |number: usize, state: NodeState, lived_ms: u64| {
-            let silent = NodeReport::silent(node_id(number, 0), String::new(), None);
-            NodeReport { state, lived_ms: Some(lived_ms), ..silent }
+        let Some(RecoveringNode { since, recovered }) = self.power.waiting.get(&number) else {
+            return Ok(());
         };
-        let lived_ms = self.power.lived_ms(self.now);
-        let is_near = |other: usize| self.parts.of(other) == self.parts.of(number);
-        let waiting = self.power.waiting.iter().filter(|(other, _)| is_near(**other));
-        let waiting = waiting.map(|(n, it)| report(*n, NodeState::Joining, it.kept.lived_ms));
-        let is_silent = |node: &Node| self.swarm.splits && node.paused.is_some();
-        let running = self.nodes.values().filter(|node| is_near(node.number) && !is_silent(node));
+        let report = |number: usize, state: NodeState, uptime_ms: u64| {
+            let unreachable = NodeReport::unresponsive(node_id(number, 0), String::new(), None);
+            NodeReport { state, lived_ms: Some(uptime_ms), ..unreachable }
+        };
+        let uptime_ms = self.power.uptime_ms(self.now);
+        let is_same_side = |other: usize| self.sides.side_of(other) == self.sides.side_of(number);
+        let waiting = self.power.waiting.iter().filter(|(other, _)| is_same_side(**other));
+        let waiting =
+            waiting.map(|(n, it)| report(*n, NodeState::Joining, it.recovered.cluster_time_ms));
+        let is_unreachable = |node: &Node| self.config.partitions && node.paused.is_some();
+        let running =
+            self.nodes.values().filter(|node| is_same_side(node.number) && !is_unreachable(node));
         let running = running.map(|node| match node.state {
-            State::Joining => report(node.number, NodeState::Joining, lived_ms),
-            _ => report(node.number, NodeState::Up, lived_ms),
+            State::Joining => report(node.number, NodeState::Joining, uptime_ms),
+            _ => report(node.number, NodeState::Up, uptime_ms),
         });
         let reports: Vec<NodeReport> = waiting.chain(running).collect();
-        let (name, patient) = (node_id(number, 0).name, self.now < since + WAIT_MS);
-        let partition = if self.swarm.majority { Partition::Majority } else { Partition::Serve };
-        let enough =
-            Enough::of(&Config { copies: self.swarm.copies, partition, ..Config::default() });
-        match step(&name, (kept.lived_ms, &kept.members), &reports, (patient, enough)) {
+        let (name, may_wait) = (node_id(number, 0).name, self.now < since + PEER_WAIT_MS);
+        let partition = if self.config.majority { Partition::Majority } else { Partition::Serve };
+        let quorum = RestartQuorum::from_config(&Config {
+            copies: self.config.copies,
+            partition,
+            ..Config::default()
+        });
+        match next_step(
+            &name,
+            (recovered.cluster_time_ms, &recovered.members),
+            &reports,
+            (may_wait, quorum),
+        ) {
             RecoveryStep::Wait(_) => {
-                self.plan(Due::Recover(number), LOOK_MS);
+                self.schedule(SimEvent::Recover(number), POLL_INTERVAL_MS);
                 Ok(())
             }
-            RecoveryStep::Join(passed) | RecoveryStep::Begin(passed) => {
+            RecoveryStep::Join(elapsed_ms) | RecoveryStep::Bootstrap(elapsed_ms) => {
                 let Some(mut waiting) = self.power.waiting.remove(&number) else { return Ok(()) };
-                waiting.kept.age(passed, self.swarm.copies.into());
-                if let Some(off) = self.power.outages.last_mut() {
-                    off.end = off.end.min(self.now);
+                waiting.recovered.add_downtime(elapsed_ms, self.config.copies.into());
+                if let Some(outage) = self.power.outages.last_mut() {
+                    outage.end = outage.end.min(self.now);
                 }
-                self.log(format_args!("n{number} uses its disk, which is {passed} ms older"));
-                let node = self.start_with(number, false, Some(waiting.kept))?;
-                let lived_ms = |at| self.power.lived_ms(at);
-                let started = &self.nodes[&node].core;
-                disks::check_fresh(started, &self.clients, self.swarm.slots, self.now, lived_ms)
+                self.log(format_args!("n{number} uses its disk, which is {elapsed_ms} ms older"));
+                let node = self.start_with(number, false, Some(waiting.recovered))?;
+                let uptime_ms = |at| self.power.uptime_ms(at);
+                let started = &self.nodes[&node].machine;
+                disks::check_restored(
+                    started,
+                    &self.clients,
+                    self.config.slots,
+                    self.now,
+                    uptime_ms,
+                )
             }
         }
     }
 
     /// Checks the promises of disks at the end of a run.
-    pub(super) fn check_power(
+    pub(super) fn check_blackouts(
         &mut self,
         streams: &BTreeMap<Channel, Vec<u64>>,
     ) -> anyhow::Result<()> {
-        self.power.epochs.check(&self.clients, self.swarm.slots, self.now)?;
+        self.power.epochs.check(&self.clients, self.config.slots, self.now)?;
         if !self.power.was_late {
-            kept::check_once(&self.clients)?;
-            kept::check_loss_told(streams, &self.clients)?;
+            durability::check_no_duplicates(&self.clients)?;
+            durability::check_loss_announced(streams, &self.clients)?;
         }
         // Otherwise a client may have seen what no disk had yet.
-        if self.swarm.waits_for_disks && !self.power.was_late {
+        if self.config.sync_before_ack && !self.power.was_late {
             let unrecovered = self.clients.unrecovered;
             anyhow::ensure!(unrecovered == 0, "I14: {unrecovered} positions were not recovered");
         }

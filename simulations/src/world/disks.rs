@@ -3,27 +3,27 @@ use std::collections::BTreeMap;
 
 use rand::Rng;
 
-use orbweb::data_dir::FolderContents;
-use orbweb::data_dir::log::{DiskLog, Failed};
+use orbweb::data_dir::DataDirContents;
+use orbweb::data_dir::log::{DiskLog, WriteError};
 use orbweb::delivery::event::Event;
-use orbweb::disk::{FORMAT, Head, Members};
-use orbweb::ownership::replay::OnDisk;
+use orbweb::disk::{FORMAT, Members, SegmentHeader};
+use orbweb::ownership::replay::RecoveredState;
 use orbweb::protocol::ids::{Incarnation, NodeId};
 use orbweb::protocol::time::Millis;
 
-use super::{Due, World};
+use super::{SimEvent, World};
 use crate::checkers::disks;
 use crate::disk::{Disk, Fault};
 use crate::membership::node_id;
 use crate::scenario::Scenario;
 
 /// How often nodes write, and how long a sync may take.
-pub(super) const SYNC_MS: u64 = 100;
-pub(super) const SYNCS_MS: u64 = 50;
+pub(super) const SYNC_INTERVAL_MS: u64 = 100;
+pub(super) const SYNC_DURATION_MS_MAX: u64 = 50;
 /// Each so many syncs, the disk is read again and compared.
-const READ_EVERY: u64 = 7;
+const REREAD_EVERY: u64 = 7;
 /// Each so many syncs, the oldest file goes. Here no file gets long or old.
-const TIDY_EVERY: u64 = 16;
+const COMPACT_EVERY: u64 = 16;
 
 /// One of so many syncs fails, where nodes acknowledge only what is on disks.
 const FAILS_EVERY: u32 = 20;
@@ -32,10 +32,10 @@ const FAILS_EVERY: u32 = 20;
 #[derive(Default)]
 pub(super) struct Disks {
     /// By the number of the node.
-    pub(super) all: BTreeMap<usize, Disk>,
+    pub(super) by_node: BTreeMap<usize, Disk>,
     pub(super) logs: BTreeMap<Incarnation, DiskLog<Disk>>,
     /// When each disk was last synced.
-    pub(super) synced: BTreeMap<usize, u64>,
+    pub(super) synced_at: BTreeMap<usize, u64>,
     /// Nodes that wait for their disk, and whether it must be written again then.
     pub(super) syncing: BTreeMap<Incarnation, bool>,
     /// The node whose disk is full.
@@ -43,129 +43,139 @@ pub(super) struct Disks {
     syncs: u64,
 }
 
-fn head(number: usize, slots: u16) -> Head {
+fn segment_header(number: usize, slots: u16) -> SegmentHeader {
     let NodeId { name: node, .. } = node_id(number, 0);
-    Head { format: FORMAT, cluster: "simulated".to_owned(), slots, node, lived_ms: 0, run: 1 }
+    SegmentHeader {
+        format: FORMAT,
+        cluster: "simulated".to_owned(),
+        slots,
+        node,
+        cluster_time_ms: 0,
+        run: 1,
+    }
 }
 
 impl World {
     pub(super) fn has_disks(&self) -> bool {
-        self.swarm.scenario == Scenario::Blackouts
+        self.config.scenario == Scenario::Blackouts
     }
 
     /// Gives a node that starts its disk, with what was read of it.
-    pub(super) fn plug_in(
+    pub(super) fn attach_disk(
         &mut self,
         node: Incarnation,
         number: usize,
-        kept: OnDisk,
+        recovered: RecoveredState,
     ) -> anyhow::Result<()> {
-        let disk = self.disks.all.entry(number).or_default().clone();
-        let log = DiskLog::new(disk, head(number, self.swarm.slots), &kept)?;
+        let disk = self.disks.by_node.entry(number).or_default().clone();
+        let log = DiskLog::new(disk, segment_header(number, self.config.slots), &recovered)?;
         let Some(started) = self.nodes.get_mut(&node) else { return Ok(()) };
-        let mut ownership = started.core.disk();
-        if self.swarm.waits_for_disks {
-            ownership.wait();
+        let mut ownership = started.machine.disk();
+        if self.config.sync_before_ack {
+            ownership.require_sync();
         }
-        for (slot, kept) in kept.into_slots() {
-            ownership.restore(slot, kept, Millis(self.now));
+        for (slot, recovered) in recovered.into_slots() {
+            ownership.restore(slot, recovered, Millis(self.now));
         }
-        ownership.begin_journal(log.known());
+        ownership.enable_journal(log.slots());
         self.disks.logs.insert(node, log);
-        self.plan(Due::Sync(node), SYNC_MS);
+        self.schedule(SimEvent::PeriodicWrite(node), SYNC_INTERVAL_MS);
         Ok(())
     }
 
     /// Writes what is new to the disk of a node, as it does from time to time.
-    pub(super) fn sync(&mut self, node: Incarnation) -> anyhow::Result<()> {
+    pub(super) fn periodic_write(&mut self, node: Incarnation) -> anyhow::Result<()> {
         if self.nodes.contains_key(&node) {
-            self.plan(Due::Sync(node), SYNC_MS.max(self.tick_ms));
-            self.write(node)?;
+            self.schedule(SimEvent::PeriodicWrite(node), SYNC_INTERVAL_MS.max(self.tick_ms));
+            self.write_disk(node)?;
         }
         Ok(())
     }
 
     /// Something waits for the disk of a node.
-    pub(super) fn store(&mut self, node: Incarnation) {
+    pub(super) fn request_write(&mut self, node: Incarnation) {
         match self.disks.syncing.get_mut(&node) {
-            Some(again) => *again = true,
+            Some(write_again) => *write_again = true,
             // A node whose disk fails tries again only from time to time.
             None if self.disks.full == self.nodes.get(&node).map(|node| node.number) => {}
-            None => self.plan(Due::Write(node), 1),
+            None => self.schedule(SimEvent::WriteDisk(node), 1),
         }
     }
 
-    pub(super) fn write(&mut self, node: Incarnation) -> anyhow::Result<()> {
-        let there = self.nodes.values().map(|node| node.id.name.clone()).collect();
+    pub(super) fn write_disk(&mut self, node: Incarnation) -> anyhow::Result<()> {
+        let present = self.nodes.values().map(|node| node.id.name.clone()).collect();
         let stable = self.nodes.get(&node).into_iter().flat_map(|node| node.gate.stable());
-        let members = Members { there, stable: stable.cloned().collect() };
-        let lived_ms = self.power.lived_ms(self.now);
-        let Some(written) = self.nodes.get_mut(&node) else { return Ok(()) };
+        let members = Members { recent: present, stable: stable.cloned().collect() };
+        let uptime_ms = self.power.uptime_ms(self.now);
+        let Some(writer) = self.nodes.get_mut(&node) else { return Ok(()) };
         let Some(log) = self.disks.logs.get_mut(&node) else { return Ok(()) };
         if self.disks.syncing.contains_key(&node) {
             return Ok(());
         }
-        let number = written.number;
-        self.disks.all[&number].settle();
-        self.disks.synced.insert(number, self.now);
+        let number = writer.number;
+        self.disks.by_node[&number].complete_sync();
+        self.disks.synced_at.insert(number, self.now);
         self.disks.syncs += 1;
-        let mut ownership = written.core.disk();
-        if self.disks.syncs.is_multiple_of(TIDY_EVERY) {
-            ownership.write_anew(log.oldest());
+        let mut ownership = writer.machine.disk();
+        if self.disks.syncs.is_multiple_of(COMPACT_EVERY) {
+            ownership.rewrite(log.force_compaction());
         }
-        let fails = self.swarm.waits_for_disks
-            && self.checks_disks
+        let fails = self.config.sync_before_ack
+            && self.disk_checks_enabled
             && self.disks.full != Some(number)
-            && self.random.random_ratio(1, FAILS_EVERY);
-        self.disks.all[&number].set_fault(fails.then_some(Fault::BrokenOnce));
+            && self.rng.random_ratio(1, FAILS_EVERY);
+        self.disks.by_node[&number].set_fault(fails.then_some(Fault::BrokenOnce));
         let mut awaited = None;
         loop {
-            let batch = ownership.take_journal(Millis(self.now), &log.first());
-            let (more, of) = (batch.more, (batch.number, batch.awaited));
-            if let Err(Failed { slots, .. }) = log.write(batch.into_records(), lived_ms, &members) {
+            let batch = ownership.take_batch(Millis(self.now), &log.priority_slots());
+            let (more, batch_info) = (batch.has_more, (batch.number, batch.has_waiters));
+            if let Err(WriteError { slots, .. }) =
+                log.write(batch.into_records(), uptime_ms, &members)
+            {
                 self.outcome.mark(if fails { "failed sync" } else { "full disk" }, 1);
-                ownership.note_unwritten(of.0, slots);
+                ownership.record_write_failure(batch_info.0, slots);
                 break;
             }
-            awaited = Some(of).filter(|(_, awaited)| *awaited).or(awaited);
+            awaited = Some(batch_info).filter(|(_, awaited)| *awaited).or(awaited);
             if !more {
                 break;
             }
         }
-        let is_sound = !fails && self.disks.full != Some(number);
-        if self.disks.syncs.is_multiple_of(READ_EVERY) && is_sound && self.checks_disks {
-            let FolderContents { kept, damaged, .. } =
-                FolderContents::read(&self.disks.all[&number])?;
-            anyhow::ensure!(damaged.is_empty() || self.power.was_off(), "damaged: {damaged:?}");
-            disks::check(&kept, &written.core, self.swarm.slots)?;
+        let is_healthy = !fails && self.disks.full != Some(number);
+        if self.disks.syncs.is_multiple_of(REREAD_EVERY) && is_healthy && self.disk_checks_enabled {
+            let DataDirContents { on_disk: recovered, corrupt: damaged, .. } =
+                DataDirContents::read(&self.disks.by_node[&number])?;
+            anyhow::ensure!(damaged.is_empty() || self.power.had_outage(), "damaged: {damaged:?}");
+            disks::check(&recovered, &writer.machine, self.config.slots)?;
             self.outcome.mark("disk read again", 1);
         }
         if let Some((batch, _)) = awaited {
             self.disks.syncing.insert(node, false);
-            let wait = self.random.random_range(1..=SYNCS_MS);
-            self.plan(Due::Stored(node, batch), wait);
+            let delay_ms = self.rng.random_range(1..=SYNC_DURATION_MS_MAX);
+            self.schedule(SimEvent::Synced(node, batch), delay_ms);
         }
         Ok(())
     }
 
     /// The disk of a node has what the node waits for.
-    pub(super) fn stored(&mut self, node: Incarnation, batch: u64) -> anyhow::Result<()> {
+    pub(super) fn handle_synced(&mut self, node: Incarnation, batch: u64) -> anyhow::Result<()> {
         let Some(number) = self.nodes.get(&node).map(|node| node.number) else { return Ok(()) };
-        self.disks.all[&number].settle();
+        self.disks.by_node[&number].complete_sync();
         self.outcome.mark("acknowledged when on disks", 1);
         if self.disks.syncing.remove(&node) == Some(true) {
-            self.store(node);
+            self.request_write(node);
         }
-        self.tell(node, Event::Stored(batch))
+        self.dispatch(node, Event::JournalSynced(batch))
     }
 
     /// All nodes have lost their power. Returns the disk of one of them as it is by now.
-    pub(super) fn cut_off(&mut self, number: usize) -> Disk {
-        let disk = self.disks.all.entry(number).or_default().clone();
-        if self.disks.synced.get(&number).is_none_or(|at| at + SYNCS_MS <= self.now) {
-            disk.settle();
+    pub(super) fn power_off_disk(&mut self, number: usize) -> Disk {
+        let disk = self.disks.by_node.entry(number).or_default().clone();
+        if self.disks.synced_at.get(&number).is_none_or(|at| at + SYNC_DURATION_MS_MAX <= self.now)
+        {
+            disk.complete_sync();
         }
-        disk.lose_power(&mut self.random);
+        disk.lose_power(&mut self.rng);
         disk
     }
 }

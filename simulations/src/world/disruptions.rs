@@ -6,66 +6,68 @@ use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use orbweb::delivery::event::TICK_MS;
-use orbweb::protocol::time::GIVEN_UP_MS;
+use orbweb::protocol::time::OWNER_TIMEOUT_MS;
 
-use super::splits::Parts;
-use super::{CALM_AFTER_MS, CALM_TICK_MS, Due, World};
+use super::partitions::Sides;
+use super::{SLOW_TICK_MS, SLOW_TICKS_AFTER_MS, SimEvent, World};
 use crate::options::LONG_FAULT_MS;
 
 /// The times until the next disruption: about when nodes notice one, when gateways give up, and after the stable
 /// membership has changed.
-const WAITS_MS: [Range<u64>; 4] =
-    [300..1_000, 1_000..2_500, GIVEN_UP_MS - 200..GIVEN_UP_MS + 2_500, 10_000..16_000];
+const DELAYS_MS: [Range<u64>; 4] =
+    [300..1_000, 1_000..2_500, OWNER_TIMEOUT_MS - 200..OWNER_TIMEOUT_MS + 2_500, 10_000..16_000];
 /// The first disruption comes after the cluster has formed.
-pub(super) const FIRST_MS: u64 = 4_000;
+pub(super) const FIRST_DELAY_MS: u64 = 4_000;
 
 impl World {
     /// Causes the next disruption, or ends all of them for a while.
     pub(super) fn disrupt(&mut self) -> anyhow::Result<()> {
-        let overlaps = self.random.random_bool(0.3);
-        let mut parts = if overlaps { self.parts.clone() } else { Parts::default() };
+        let overlaps = self.rng.random_bool(0.3);
+        let mut sides = if overlaps { self.sides.clone() } else { Sides::default() };
         let mut chosen: Vec<_> = self.nodes.iter().map(|(node, it)| (*node, it.number)).collect();
-        chosen.shuffle(&mut self.random);
-        chosen.truncate(self.random.random_range(1..=chosen.len().div_ceil(2)));
+        chosen.shuffle(&mut self.rng);
+        chosen.truncate(self.rng.random_range(1..=chosen.len().div_ceil(2)));
         let (mut paused, numbers): (Vec<_>, Vec<_>) = chosen.into_iter().unzip();
-        let wait = self.draw_wait();
+        let delay_ms = self.draw_delay();
         // The last two kinds cause nothing, and a wait of minutes would be wasted on them.
-        let kind = self.random.random_range(if wait == LONG_FAULT_MS { 0..4 } else { 0..6 });
+        let kind = self.rng.random_range(if delay_ms == LONG_FAULT_MS { 0..4 } else { 0..6 });
         match kind {
-            0 | 1 => parts.cut_off(&numbers),
-            2 => numbers.chunks(1).for_each(|node| parts.cut_off(node)),
+            0 | 1 => sides.add_side(&numbers),
+            2 => numbers.chunks(1).for_each(|node| sides.add_side(node)),
             _ => {}
         }
         paused.retain(|_| kind == 3);
-        self.outcome.mark("split", u64::from(parts.is_split()));
-        self.split(parts)?;
+        self.outcome.mark("split", u64::from(sides.is_partitioned()));
+        self.set_partition(sides)?;
         if !overlaps {
             self.resume_all()?;
         }
         self.outcome.mark("pause", paused.len() as u64);
         paused.into_iter().for_each(|node| self.pause_until_resumed(node));
-        if wait == LONG_FAULT_MS {
+        if delay_ms == LONG_FAULT_MS {
             self.outcome.mark("fault of minutes", 1);
-            self.plan(Due::TickEvery(CALM_TICK_MS), CALM_AFTER_MS);
-            self.plan(Due::TickEvery(TICK_MS), wait - 2 * CALM_TICK_MS);
+            self.schedule(SimEvent::SetTickInterval(SLOW_TICK_MS), SLOW_TICKS_AFTER_MS);
+            self.schedule(SimEvent::SetTickInterval(TICK_MS), delay_ms - 2 * SLOW_TICK_MS);
         }
-        self.plan(Due::Disrupt, wait);
+        self.schedule(SimEvent::Disrupt, delay_ms);
         Ok(())
     }
 
     /// The time until the next disruption. In a run that has time for it, one fault lasts for minutes.
-    fn draw_wait(&mut self) -> u64 {
-        let waits = WAITS_MS.choose(&mut self.random).cloned().unwrap_or_default();
-        let wait = self.random.random_range(waits);
-        let Some(spare_ms) = self.swarm.faulty_ms.checked_sub(self.now + LONG_FAULT_MS) else {
-            return wait;
+    fn draw_delay(&mut self) -> u64 {
+        let delays = DELAYS_MS.choose(&mut self.rng).cloned().unwrap_or_default();
+        let delay_ms = self.rng.random_range(delays);
+        let Some(slack_ms) = self.config.fault_phase_ms.checked_sub(self.now + LONG_FAULT_MS)
+        else {
+            return delay_ms;
         };
-        if wait > spare_ms || self.random.random_bool(0.15) { LONG_FAULT_MS } else { wait }
+        if delay_ms > slack_ms || self.rng.random_bool(0.15) { LONG_FAULT_MS } else { delay_ms }
     }
 
     /// Whether a split or a pause goes on, or ticks are rare.
     pub(super) fn is_disrupted(&self) -> bool {
         let is_paused = self.nodes.values().any(|node| node.paused.is_some());
-        self.swarm.splits && (self.parts.is_split() || is_paused || self.tick_ms != TICK_MS)
+        self.config.partitions
+            && (self.sides.is_partitioned() || is_paused || self.tick_ms != TICK_MS)
     }
 }

@@ -5,17 +5,17 @@ use orbweb::delivery::event::Event;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::peer::Lane;
 
-use super::splits::{NOTICED_MS, Parts};
-use super::{Due, World};
-use crate::membership::{Seen, State};
+use super::partitions::{DETECTION_MS, Sides};
+use super::{SimEvent, World};
+use crate::membership::{MemberInfo, State};
 use crate::scenario::Scenario;
 
 /// The longest time for which an operator stops a process.
-pub(super) const LONGEST_PAUSE_MS: u64 = 30_000;
+pub(super) const PAUSE_MS_MAX: u64 = 30_000;
 
 impl World {
     /// Lets a node leave, or a new one join.
-    pub(super) fn move_one(&mut self) -> anyhow::Result<()> {
+    pub(super) fn join_or_leave(&mut self) -> anyhow::Result<()> {
         // No node joins or leaves while another one does, or hangs for so long that its links have ended: a
         // leaving node that is left alone has no node to hand over to.
         let busy = |node: &super::Node| {
@@ -24,14 +24,14 @@ impl World {
         if self.nodes.values().any(busy) || self.is_disrupted() {
             return Ok(());
         }
-        if self.nodes.len() > 3 && self.random.random_bool(0.5) {
-            let Some(node) = self.any_up() else { return Ok(()) };
+        if self.nodes.len() > 3 && self.rng.random_bool(0.5) {
+            let Some(node) = self.random_up_node() else { return Ok(()) };
             if let Some(leaver) = self.nodes.get_mut(&node) {
                 leaver.state = State::Leaving;
             }
             self.log(format_args!("{node:?} leaves"));
-            self.spread(node, State::Leaving);
-            self.tell(node, Event::Leave)?;
+            self.gossip_state(node, State::Leaving);
+            self.dispatch(node, Event::Leave)?;
         } else {
             let taken: Vec<usize> = self.nodes.values().map(|node| node.number).collect();
             let free = (0..).find(|number| !taken.contains(number)).unwrap_or(0);
@@ -43,46 +43,56 @@ impl World {
 
     /// A node takes a living one for dead for a while.
     pub(super) fn suspect(&mut self) -> anyhow::Result<()> {
-        let (Some(by), Some(whom)) = (self.any_up(), self.any_up()) else { return Ok(()) };
-        let Some(node) = self.nodes.get_mut(&by).filter(|_| by != whom) else { return Ok(()) };
+        let (Some(observer), Some(peer)) = (self.random_up_node(), self.random_up_node()) else {
+            return Ok(());
+        };
+        let Some(node) = self.nodes.get_mut(&observer).filter(|_| observer != peer) else {
+            return Ok(());
+        };
         // A node that is away already comes back in its own time.
-        if node.seen.get(&whom).is_none_or(|seen| seen.state != State::Up) {
+        if node.members.get(&peer).is_none_or(|member| member.state != State::Up) {
             return Ok(());
         }
-        let Some(seen) = node.seen.remove(&whom) else { return Ok(()) };
-        self.log(format_args!("{by:?} takes {whom:?} for dead"));
-        self.doubted = Some(whom);
+        let Some(member) = node.members.remove(&peer) else { return Ok(()) };
+        self.log(format_args!("{observer:?} takes {peer:?} for dead"));
+        self.last_suspected = Some(peer);
         self.outcome.mark("taken for dead", 1);
-        self.look(by, true)?;
-        let wait = self.random.random_range(100..2_500);
-        self.plan(Due::Learn { by, seen }, wait);
+        self.refresh_cluster_state(observer, true)?;
+        let delay_ms = self.rng.random_range(100..2_500);
+        self.schedule(SimEvent::LearnMember { observer, member }, delay_ms);
         Ok(())
     }
 
     /// Cuts a link for a while, both ways or one way: it loses everything.
-    pub(super) fn cut(&mut self) {
-        let (Some(one), Some(other)) = (self.any_up(), self.any_up()) else { return };
+    pub(super) fn cut_link(&mut self) {
+        let (Some(one), Some(other)) = (self.random_up_node(), self.random_up_node()) else {
+            return;
+        };
         if one == other {
             return;
         }
-        let one_way = self.random.random_bool(0.3);
-        let wait = self.random.random_range(50..2_500);
+        let one_way = self.rng.random_bool(0.3);
+        let delay_ms = self.rng.random_range(50..2_500);
         self.log(format_args!("the link of {one:?} to {other:?} is cut, one way: {one_way}"));
         self.outcome.mark(if one_way { "one-way cut" } else { "cut" }, 1);
-        self.network.cut(one, other, true);
-        self.plan(Due::Mend(one, other), wait);
+        self.network.set_cut(one, other, true);
+        self.schedule(SimEvent::RestoreLink(one, other), delay_ms);
         if !one_way {
-            self.network.cut(other, one, true);
-            self.plan(Due::Mend(other, one), wait);
+            self.network.set_cut(other, one, true);
+            self.schedule(SimEvent::RestoreLink(other, one), delay_ms);
         }
     }
 
-    pub(super) fn mend(&mut self, from: Incarnation, to: Incarnation) -> anyhow::Result<()> {
+    pub(super) fn restore_link(
+        &mut self,
+        from: Incarnation,
+        to: Incarnation,
+    ) -> anyhow::Result<()> {
         self.log(format_args!("the link of {from:?} to {to:?} is back"));
-        self.network.cut(from, to, false);
+        self.network.set_cut(from, to, false);
         if self.nodes.contains_key(&to) {
-            self.tell(from, Event::LinkDown(to))?;
-            self.tell(from, Event::LinkUp(to))?;
+            self.dispatch(from, Event::LinkDown(to))?;
+            self.dispatch(from, Event::LinkUp(to))?;
         }
         Ok(())
     }
@@ -90,74 +100,86 @@ impl World {
     /// Pauses a node: it handles nothing for a while, then everything. If it takes long, all others take it
     /// for dead.
     pub(super) fn pause(&mut self) {
-        let Some(whom) = self.any_up() else { return };
+        let Some(peer) = self.random_up_node() else { return };
         // In `crashes` nothing may be lost, so only one node at a time is out of order.
-        let alone = self.swarm.scenario != Scenario::Crashes || self.is_whole();
+        let may_pause = self.config.scenario != Scenario::Crashes || self.is_healthy();
         let paused = self.nodes.values().any(|node| node.paused.is_some());
-        if !alone || paused && self.swarm.scenario == Scenario::Crashes {
+        if !may_pause || paused && self.config.scenario == Scenario::Crashes {
             return;
         }
-        let Some(node) = self.nodes.get_mut(&whom).filter(|node| node.paused.is_none()) else {
+        let Some(node) = self.nodes.get_mut(&peer).filter(|node| node.paused.is_none()) else {
             return;
         };
         node.paused = Some(Vec::new());
         // The node's clients mustn't miss more publications than one answer carries.
-        let answered = self.swarm.publish_every_ms * self.swarm.channels as u64 * 200;
-        let longest = answered.clamp(1_000, 2_500);
-        let longest = if self.swarm.long_pauses { LONGEST_PAUSE_MS } else { longest };
-        let wait = self.random.random_range(100..longest);
-        self.log(format_args!("{whom:?} pauses for {wait} ms"));
+        let recoverable_ms = self.config.publish_interval_ms * self.config.channels as u64 * 200;
+        let max_ms = recoverable_ms.clamp(1_000, 2_500);
+        let max_ms = if self.config.long_pauses { PAUSE_MS_MAX } else { max_ms };
+        let delay_ms = self.rng.random_range(100..max_ms);
+        self.log(format_args!("{peer:?} pauses for {delay_ms} ms"));
         self.outcome.mark("pause", 1);
-        self.plan(Due::Resume(whom), wait);
-        if wait > self.swarm.idle_ms {
-            self.plan(Due::LinksEnd(whom), self.swarm.idle_ms);
+        self.schedule(SimEvent::Resume(peer), delay_ms);
+        if delay_ms > self.config.idle_timeout_ms {
+            self.schedule(SimEvent::CloseLinks(peer), self.config.idle_timeout_ms);
         }
-        if wait > 800 {
-            for by in self.nodes.keys().copied().filter(|by| *by != whom).collect::<Vec<_>>() {
-                let noticed = self.random.random_range(500..800);
-                self.plan(Due::Unsee(by, whom), noticed);
+        if delay_ms > 800 {
+            for observer in
+                self.nodes.keys().copied().filter(|observer| *observer != peer).collect::<Vec<_>>()
+            {
+                let detected_ms = self.rng.random_range(500..800);
+                self.schedule(SimEvent::DeclareDead(observer, peer), detected_ms);
             }
         }
     }
 
     /// Pauses a node for longer than the others need to notice it.
-    pub(super) fn pause_until_resumed(&mut self, whom: Incarnation) {
-        let Some(node) = self.nodes.get_mut(&whom) else { return };
+    pub(super) fn pause_until_resumed(&mut self, peer: Incarnation) {
+        let Some(node) = self.nodes.get_mut(&peer) else { return };
         node.paused.get_or_insert_default();
-        self.log(format_args!("{whom:?} pauses"));
-        self.plan(Due::LinksEnd(whom), self.swarm.idle_ms);
-        for by in self.nodes.keys().copied().filter(|by| *by != whom).collect::<Vec<_>>() {
-            self.plan_notice(by, whom, NOTICED_MS);
+        self.log(format_args!("{peer:?} pauses"));
+        self.schedule(SimEvent::CloseLinks(peer), self.config.idle_timeout_ms);
+        for observer in
+            self.nodes.keys().copied().filter(|observer| *observer != peer).collect::<Vec<_>>()
+        {
+            self.schedule_detection(observer, peer, DETECTION_MS);
         }
     }
 
     pub(super) fn resume(&mut self, node: Incarnation) -> anyhow::Result<()> {
-        let Some(waiting) = self.nodes.get_mut(&node).and_then(|node| node.paused.take()) else {
+        let Some(queued) = self.nodes.get_mut(&node).and_then(|node| node.paused.take()) else {
             return Ok(());
         };
         self.log(format_args!("{node:?} resumes"));
         if self.network.is_isolated(node) {
-            let wait = self.random.random_range(20..300);
-            self.plan(Due::LinksBegin(node), wait);
+            let delay_ms = self.rng.random_range(20..300);
+            self.schedule(SimEvent::ReopenLinks(node), delay_ms);
         }
-        for event in waiting {
-            self.tell(node, event)?;
+        for event in queued {
+            self.dispatch(node, event)?;
         }
-        self.look(node, true)?;
+        self.refresh_cluster_state(node, true)?;
         // Nodes that took it for dead see it soon, and count on it again after a while.
-        let Some(back) = self.nodes.get(&node).map(|node| node.seen_as(node.state.min(State::Up)))
+        let Some(restored) =
+            self.nodes.get(&node).map(|node| node.member_info(node.state.min(State::Up)))
         else {
             return Ok(());
         };
-        for by in self.nodes.keys().copied().filter(|by| *by != node).collect::<Vec<_>>() {
-            let (back, away) = (back.clone(), Seen { state: State::Away, ..back.clone() });
-            let soon = self.random.random_range(50..200);
-            let counted = self.random.random_range(2_000..2_300);
-            let counts =
-                |by: &super::Node| by.seen.get(&node).is_some_and(|seen| seen.state == State::Up);
-            if self.nodes.get(&by).is_some_and(|by| !counts(by)) {
-                self.plan(Due::Learn { by, seen: away }, soon);
-                self.plan(Due::Learn { by, seen: back }, counted);
+        for observer in
+            self.nodes.keys().copied().filter(|observer| *observer != node).collect::<Vec<_>>()
+        {
+            let (restored, resuming) =
+                (restored.clone(), MemberInfo { state: State::Resuming, ..restored.clone() });
+            let seen_after_ms = self.rng.random_range(50..200);
+            let in_view_after_ms = self.rng.random_range(2_000..2_300);
+            let has_in_view = |observer: &super::Node| {
+                observer.members.get(&node).is_some_and(|member| member.state == State::Up)
+            };
+            if self.nodes.get(&observer).is_some_and(|observer| !has_in_view(observer)) {
+                self.schedule(SimEvent::LearnMember { observer, member: resuming }, seen_after_ms);
+                self.schedule(
+                    SimEvent::LearnMember { observer, member: restored },
+                    in_view_after_ms,
+                );
             }
         }
         Ok(())
@@ -169,115 +191,120 @@ impl World {
     }
 
     /// Ends the links of a node that is still paused.
-    pub(super) fn links_end(&mut self, node: Incarnation) {
+    pub(super) fn close_links(&mut self, node: Incarnation) {
         if self.nodes.get(&node).is_some_and(|node| node.paused.is_some()) {
-            self.network.isolate(node, true);
+            self.network.set_isolated(node, true);
         }
     }
 
     /// Gives a node that was paused for long new links, unless it is paused again.
-    pub(super) fn links_begin(&mut self, node: Incarnation) -> anyhow::Result<()> {
+    pub(super) fn reopen_links(&mut self, node: Incarnation) -> anyhow::Result<()> {
         if self.nodes.get(&node).is_none_or(|node| node.paused.is_some()) {
             return Ok(());
         }
-        self.network.isolate(node, false);
+        self.network.set_isolated(node, false);
         for other in self.nodes.keys().copied().filter(|other| *other != node).collect::<Vec<_>>() {
-            self.mend(node, other)?;
-            self.mend(other, node)?;
+            self.restore_link(node, other)?;
+            self.restore_link(other, node)?;
         }
         Ok(())
     }
 
     /// A node takes another for dead, if that one is still paused or if one of both is mute, deaf or cut off.
-    pub(super) fn unsee(&mut self, by: Incarnation, whom: Incarnation) -> anyhow::Result<()> {
-        let paused = self.nodes.get(&whom).is_some_and(|node| node.paused.is_some());
+    pub(super) fn declare_dead(
+        &mut self,
+        observer: Incarnation,
+        peer: Incarnation,
+    ) -> anyhow::Result<()> {
+        let paused = self.nodes.get(&peer).is_some_and(|node| node.paused.is_some());
         if !paused
-            && ![by, whom]
+            && ![observer, peer]
                 .iter()
-                .any(|node| self.outcasts.contains(node) || self.alone.contains(node))
+                .any(|node| self.blocked.contains(node) || self.isolated.contains(node))
         {
             return Ok(());
         }
-        let gone = self.nodes.get_mut(&by).and_then(|node| node.seen.remove(&whom));
-        if gone.is_some() { self.look(by, true) } else { Ok(()) }
+        let removed = self.nodes.get_mut(&observer).and_then(|node| node.members.remove(&peer));
+        if removed.is_some() { self.refresh_cluster_state(observer, true) } else { Ok(()) }
     }
 
     /// Makes some nodes mute or deaf for ever: a minority of the nodes, and fewer than there are copies.
-    fn cast_out(&mut self) {
-        if !self.is_whole() {
+    fn block_some_nodes(&mut self) {
+        if !self.is_healthy() {
             return;
         }
-        let all = self.up().len();
-        let mute = std::iter::repeat_n(true, self.swarm.mute_for_ever.into());
-        let deaf = std::iter::repeat_n(false, self.swarm.deaf_for_ever.into());
-        for mute in mute.chain(deaf) {
-            let out = self.outcasts.len() + 1;
-            let (least, most) = self.swarm.all_copies().into_inner();
-            if out < least.into() && all - out >= most.into() && out * 2 < all {
-                let up = self.up();
-                let node = up[self.random.random_range(0..up.len())];
-                self.cast_out_one(node, mute);
+        let all = self.up_nodes().len();
+        let outbound = std::iter::repeat_n(true, self.config.outbound_blocked_nodes.into());
+        let inbound = std::iter::repeat_n(false, self.config.inbound_blocked_nodes.into());
+        for outbound in outbound.chain(inbound) {
+            let blocked = self.blocked.len() + 1;
+            let (min, max) = self.config.copies_range().into_inner();
+            if blocked < min.into() && all - blocked >= max.into() && blocked * 2 < all {
+                let up = self.up_nodes();
+                let node = up[self.rng.random_range(0..up.len())];
+                self.block_node(node, outbound);
             }
         }
     }
 
-    fn cast_out_one(&mut self, node: Incarnation, mute: bool) {
-        let kind = if mute { "mute for ever" } else { "deaf for ever" };
+    fn block_node(&mut self, node: Incarnation, outbound: bool) {
+        let kind = if outbound { "mute for ever" } else { "deaf for ever" };
         self.log(format_args!("{node:?} is {kind}"));
         self.outcome.mark(kind, 1);
-        if !self.outcasts.is_empty() {
+        if !self.blocked.is_empty() {
             self.outcome.mark("two out for ever", 1);
         }
-        self.outcasts.insert(node);
-        for client in self.clients.forget_node(node).subscribers {
-            self.plan(Due::Resubscribe(client), 100);
+        self.blocked.insert(node);
+        for client in self.clients.disconnect_node(node).subscribers {
+            self.schedule(SimEvent::Resubscribe(client), 100);
         }
         let others: Vec<Incarnation> =
             self.nodes.keys().copied().filter(|other| *other != node).collect();
         for other in others {
-            self.plan(Due::Unsee(other, node), 500);
-            if !mute {
-                self.plan(Due::Unsee(node, other), 500);
+            self.schedule(SimEvent::DeclareDead(other, node), 500);
+            if !outbound {
+                self.schedule(SimEvent::DeclareDead(node, other), 500);
             }
         }
-        if mute {
-            self.network.mute(node);
+        if outbound {
+            self.network.block_outbound(node);
         } else {
-            self.network.deafen(node);
+            self.network.block_inbound(node);
         }
     }
 
     /// Lets parts of copies that are long on their way arrive at `soon`, in their order.
-    fn hurry(&mut self, soon: u64) {
-        let slow = |((at, _), what): (&(u64, u64), &Due)| {
-            *at > soon && matches!(what, Due::Arrive(flight) if flight.lane == Lane::Bulk)
+    fn expedite_snapshots(&mut self, deadline: u64) {
+        let slow = |((at, _), event): (&(u64, u64), &SimEvent)| {
+            *at > deadline
+                && matches!(event, SimEvent::DeliverFrame(in_flight) if in_flight.lane == Lane::Bulk)
         };
         let slow: Vec<(u64, u64)> =
-            self.what.iter().filter(|planned| slow(*planned)).map(|(key, _)| *key).collect();
+            self.events.iter().filter(|scheduled| slow(*scheduled)).map(|(key, _)| *key).collect();
         for key in slow {
-            let arrives = self.what.remove(&key);
-            arrives.into_iter().for_each(|what| self.plan_at(what, soon));
+            let arrival = self.events.remove(&key);
+            arrival.into_iter().for_each(|event| self.schedule_at(event, deadline));
         }
     }
 
     /// Ends the faults: mends the links, resumes paused nodes and tells all nodes the truth. Some nodes may
     /// become mute or deaf for ever.
-    pub(super) fn settle(&mut self) -> anyhow::Result<()> {
+    pub(super) fn stop_faults(&mut self) -> anyhow::Result<()> {
         self.quiet = true;
-        let soon = self.network.heal(self.now);
-        self.hurry(soon);
+        let deadline = self.network.heal(self.now);
+        self.expedite_snapshots(deadline);
         self.log("faults stop");
         for (from, to) in self.network.cuts().clone() {
-            self.mend(from, to)?;
+            self.restore_link(from, to)?;
         }
-        self.split(Parts::default())?;
+        self.set_partition(Sides::default())?;
         self.resume_all()?;
-        self.cast_out();
+        self.block_some_nodes();
         self.restart_awaited_nodes();
-        let truth: Vec<Seen> = self.truth();
-        for by in self.nodes.keys().copied().collect::<Vec<_>>() {
-            for seen in &truth {
-                self.plan(Due::Learn { by, seen: seen.clone() }, 500);
+        let members: Vec<MemberInfo> = self.true_members();
+        for observer in self.nodes.keys().copied().collect::<Vec<_>>() {
+            for member in &members {
+                self.schedule(SimEvent::LearnMember { observer, member: member.clone() }, 500);
             }
         }
         Ok(())

@@ -5,40 +5,40 @@ use std::ops::Range;
 use rand::Rng;
 
 use orbweb::protocol::ids::Incarnation;
-use orbweb::protocol::time::GIVEN_UP_MS;
+use orbweb::protocol::time::OWNER_TIMEOUT_MS;
 
-use super::splits::NOTICED_MS;
-use super::{Due, World};
+use super::partitions::DETECTION_MS;
+use super::{SimEvent, World};
 
 /// How long most nodes are cut off.
 const SHORT_MS: Range<u64> = 300..2_500;
 /// Some come back just when their gateways give up the first of the operations that wait.
-const LONG_MS: Range<u64> = GIVEN_UP_MS - 200..GIVEN_UP_MS + 300;
+const LONG_MS: Range<u64> = OWNER_TIMEOUT_MS - 200..OWNER_TIMEOUT_MS + 300;
 
 impl World {
     /// Cuts off one node, or two each by itself, if all is well with the cluster.
     pub(super) fn isolate_some(&mut self) {
-        self.plan_fault(self.swarm.isolate_every_ms, Due::Isolate);
-        let Some(first) = self.any_up().filter(|_| self.is_whole()) else { return };
-        let second = self.any_up().filter(|node| *node != first && self.nodes.len() > 4);
-        let second = second.filter(|_| self.random.random_bool(0.3));
+        self.schedule_fault(self.config.isolate_interval_ms, SimEvent::Isolate);
+        let Some(first) = self.random_up_node().filter(|_| self.is_healthy()) else { return };
+        let second = self.random_up_node().filter(|node| *node != first && self.nodes.len() > 4);
+        let second = second.filter(|_| self.rng.random_bool(0.3));
         // The first node of a cluster was started without a seed, and may go on alone after a while.
-        let may_stay_away = second.is_none() && self.nodes[&first].number > 0;
-        let times = if may_stay_away && self.random.random_bool(0.5) { LONG_MS } else { SHORT_MS };
-        let wait = self.random.random_range(times);
-        if self.now + wait > self.swarm.faulty_ms {
+        let may_last_long = second.is_none() && self.nodes[&first].number > 0;
+        let durations = if may_last_long && self.rng.random_bool(0.5) { LONG_MS } else { SHORT_MS };
+        let duration_ms = self.rng.random_range(durations);
+        if self.now + duration_ms > self.config.fault_phase_ms {
             return;
         }
         for node in [first].into_iter().chain(second) {
-            self.log(format_args!("{node:?} is cut off for {wait} ms"));
+            self.log(format_args!("{node:?} is cut off for {duration_ms} ms"));
             self.outcome.mark("cut off alone", 1);
-            self.network.isolate(node, true);
-            self.alone.insert(node);
-            self.plan(Due::Rejoin(node), wait);
-            for other in self.others_than(node) {
-                for (by, whom) in [(node, other), (other, node)] {
-                    let noticed = self.random.random_range(NOTICED_MS);
-                    self.plan(Due::Unsee(by, whom), noticed);
+            self.network.set_isolated(node, true);
+            self.isolated.insert(node);
+            self.schedule(SimEvent::Rejoin(node), duration_ms);
+            for other in self.other_nodes(node) {
+                for (observer, peer) in [(node, other), (other, node)] {
+                    let detected_ms = self.rng.random_range(DETECTION_MS);
+                    self.schedule(SimEvent::DeclareDead(observer, peer), detected_ms);
                 }
             }
         }
@@ -46,21 +46,21 @@ impl World {
 
     /// Connects a node again. It and the others soon see each other.
     pub(super) fn rejoin(&mut self, node: Incarnation) -> anyhow::Result<()> {
-        self.alone.remove(&node);
-        self.links_begin(node)?;
-        for other in self.others_than(node) {
-            for (by, whom) in [(node, other), (other, node)] {
-                let Some(seen) = self.nodes.get(&whom).map(|it| it.seen_as(it.state)) else {
+        self.isolated.remove(&node);
+        self.reopen_links(node)?;
+        for other in self.other_nodes(node) {
+            for (observer, peer) in [(node, other), (other, node)] {
+                let Some(member) = self.nodes.get(&peer).map(|it| it.member_info(it.state)) else {
                     continue;
                 };
-                let wait = self.random.random_range(20..300);
-                self.plan(Due::Learn { by, seen }, wait);
+                let delay_ms = self.rng.random_range(20..300);
+                self.schedule(SimEvent::LearnMember { observer, member }, delay_ms);
             }
         }
         Ok(())
     }
 
-    fn others_than(&self, node: Incarnation) -> Vec<Incarnation> {
+    fn other_nodes(&self, node: Incarnation) -> Vec<Incarnation> {
         self.nodes.keys().copied().filter(|other| *other != node).collect()
     }
 }

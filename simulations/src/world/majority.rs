@@ -1,16 +1,16 @@
 //! `partition = "majority"`: each node runs the quorum that nodes ship with, and gossips its stable memberships.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb::ownership::quorum::{Names, Quorum, QuorumSight};
+use orbweb::ownership::quorum::{Names, Quorum, QuorumObservation};
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::time::Millis;
 
-use super::{Due, World};
-use crate::membership::{Seen, leaving, node_id, view};
+use super::{SimEvent, World};
+use crate::membership::{MemberInfo, leaving, node_id, view};
 
 /// The quorum of one node.
 #[derive(Default)]
-pub(super) struct Majority {
+pub(super) struct MajorityState {
     quorum: Quorum,
     /// The stable memberships of other nodes, as this node last heard them.
     gossiped: BTreeMap<Incarnation, BTreeSet<Names>>,
@@ -18,7 +18,7 @@ pub(super) struct Majority {
     pub(super) absent: Vec<String>,
 }
 
-impl Majority {
+impl MajorityState {
     /// The stable memberships that the node counts.
     pub(super) fn memberships(&self) -> &BTreeSet<Names> {
         self.quorum.stable()
@@ -26,12 +26,12 @@ impl Majority {
 }
 
 impl World {
-    /// Slots wait for ever for a replica whose node has left the cluster. Like an operator, this starts the nodes that
+    /// Slots wait forever for a replica whose node has left the cluster. Like an operator, this starts the nodes that
     /// the status names, and the absent seeds.
     pub(super) fn restart_awaited_nodes(&mut self) {
-        let reports = self.nodes.values().map(|node| node.core.ownership().missing_values());
+        let reports = self.nodes.values().map(|node| node.machine.ownership().missing_values());
         let reports: Vec<_> = reports.filter(|report| report.waiting > 0).collect();
-        if !self.swarm.majority || reports.is_empty() {
+        if !self.config.majority || reports.is_empty() {
             return;
         }
         let is_named = |number: usize| {
@@ -39,32 +39,40 @@ impl World {
             reports.iter().any(|report| report.nodes.contains(&name))
         };
         // Nodes that joined during the run have numbers above those of the seeds.
-        for number in 0..self.swarm.nodes + self.nodes.len() + self.dead.len() {
-            if number < self.swarm.nodes || is_named(number) {
-                self.plan(Due::Restart(number), 0);
+        for number in 0..self.config.nodes + self.nodes.len() + self.dead.len() {
+            if number < self.config.nodes || is_named(number) {
+                self.schedule(SimEvent::Restart(number), 0);
             }
         }
     }
 
     /// Whether `partition` lets a node serve that sees these nodes.
-    pub(super) fn has_majority(&mut self, me: Incarnation, seen: &[Seen], stalled: bool) -> bool {
-        if !self.swarm.majority {
+    pub(super) fn has_majority(
+        &mut self,
+        me: Incarnation,
+        members: &[MemberInfo],
+        stalled: bool,
+    ) -> bool {
+        if !self.config.majority {
             return true;
         }
-        let heard = seen.iter().map(|it| it.id.incarnation).filter(|node| self.hears(me, *node));
-        let news: Vec<_> =
-            heard.map(|node| (node, self.nodes[&node].majority.quorum.stable().clone())).collect();
+        let reachable =
+            members.iter().map(|it| it.id.incarnation).filter(|node| self.can_reach(me, *node));
+        let updates: Vec<_> = reachable
+            .map(|node| (node, self.nodes[&node].majority.quorum.stable().clone()))
+            .collect();
         let Some(node) = self.nodes.get_mut(&me) else { return false };
-        let Majority { quorum, gossiped, absent } = &mut node.majority;
-        gossiped.extend(news);
+        let MajorityState { quorum, gossiped, absent } = &mut node.majority;
+        gossiped.extend(updates);
         let gossiped: Vec<_> = gossiped.iter().map(|(node, stable)| (*node, stable)).collect();
-        let (view, leaving) = (&view(seen), &leaving(seen)[..]);
-        let seeds = (0..self.swarm.nodes).filter(|seed| *seed != node.number);
+        let (view, leaving) = (&view(members), &leaving(members)[..]);
+        let seeds = (0..self.config.nodes).filter(|seed| *seed != node.number);
         let seeds = seeds.map(|seed| node_id(seed, 0).name);
         let seeds = seeds.filter(|seed| view.members().iter().all(|it| it.id.name != *seed));
         *absent = seeds.map(|seed| seed.to_string()).collect();
         let missing_seeds = absent.len();
-        let sight = QuorumSight { me, stalled, view, leaving, missing_seeds, gossiped: &gossiped };
-        quorum.observe(Millis(self.now), sight)
+        let observation =
+            QuorumObservation { me, stalled, view, leaving, missing_seeds, gossiped: &gossiped };
+        quorum.observe(Millis(self.now), observation)
     }
 }

@@ -10,30 +10,34 @@ use orbweb::protocol::ids::Incarnation;
 use super::World;
 
 /// Nodes run out of memory in one of so many runs.
-const SHORT_RUNS: u64 = 4;
-/// How long a node has no memory left. Then it has enough for `ENOUGH` times as long.
-const SHORT_MS: u64 = 700;
-const ENOUGH: u64 = 3;
+const PRESSURE_EVERY_RUNS: u64 = 4;
+/// How long a node has no memory left. Then it has enough for `RELIEF_FACTOR` times as long.
+const PRESSURE_MS: u64 = 700;
+const RELIEF_FACTOR: u64 = 3;
 
 /// Whether nodes run out of memory in the run of this seed.
-pub(super) fn runs_out(seed: u64) -> bool {
-    seed % SHORT_RUNS == SHORT_RUNS - 1
+pub(super) fn has_pressure(seed: u64) -> bool {
+    seed % PRESSURE_EVERY_RUNS == PRESSURE_EVERY_RUNS - 1
 }
 
 impl World {
     /// Tells a node how much room it has, and which others have none.
     pub(super) fn limit_memory(&mut self, node: Incarnation) -> anyhow::Result<()> {
-        if !self.runs_out {
+        if !self.memory_pressure {
             return Ok(());
         }
-        let (part, calm) = (self.now / SHORT_MS, self.now >= self.swarm.faulty_ms);
-        let is_full = |number: usize| !calm && (part + number as u64).is_multiple_of(ENOUGH + 1);
+        let (period, faults_ended) =
+            (self.now / PRESSURE_MS, self.now >= self.config.fault_phase_ms);
+        let is_full = |number: usize| {
+            !faults_ended && (period + number as u64).is_multiple_of(RELIEF_FACTOR + 1)
+        };
         let full = self.nodes.iter().filter(|(_, it)| is_full(it.number));
-        let rooms: BTreeMap<_, _> = full.map(|(node, _)| (*node, Headroom::No)).collect();
-        let room = if rooms.contains_key(&node) { 0 } else { u64::MAX };
+        let headrooms: BTreeMap<_, _> =
+            full.map(|(node, _)| (*node, Headroom::Exhausted)).collect();
+        let free_bytes = if headrooms.contains_key(&node) { 0 } else { u64::MAX };
         if let Some(it) = self.nodes.get_mut(&node) {
-            it.core.set_room(room);
+            it.machine.set_memory_limit(free_bytes);
         }
-        self.tell(node, Event::Rooms(rooms))
+        self.dispatch(node, Event::Headroom(headrooms))
     }
 }

@@ -5,68 +5,70 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use rand::Rng;
 
-use orbweb::delivery::core::Core;
-use orbweb::delivery::event::{Action, Ask, Event, Reply, Request, RequestId, Sending, TICK_MS};
-use orbweb::membership::stall::StallGuard;
-use orbweb::ownership::replay::OnDisk;
-use orbweb::ownership::serving::{Degraded, Serving, ServingGate};
+use orbweb::delivery::event::{
+    Action, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind, TICK_MS,
+};
+use orbweb::delivery::state_machine::StateMachine;
+use orbweb::membership::stall::StallDetector;
+use orbweb::ownership::replay::RecoveredState;
+use orbweb::ownership::serving::{DegradedPolicy, Serving, ServingGate};
 use orbweb::protocol::ids::{Incarnation, NodeId};
 use orbweb::protocol::peer::{Lane, Outcome, PeerFrame, Query};
 use orbweb::protocol::time::Millis;
-use orbweb::protocol::value::{ValueAnswer, ValueQuery};
+use orbweb::protocol::value::{ValueQuery, ValueResponse};
 
-use super::backend::wanted;
-use super::faults::LONGEST_PAUSE_MS;
-use super::majority::Majority;
-use super::splits::NOTICED_MS;
-use super::{Due, World};
-use crate::checkers::holders::{self, Held};
-use crate::clients::Gone;
-use crate::membership::{Seen, State, node_id, outlook, serving};
+use super::backend::event_filter;
+use super::faults::PAUSE_MS_MAX;
+use super::majority::MajorityState;
+use super::partitions::DETECTION_MS;
+use super::{SimEvent, World};
+use crate::checkers::replication::{self, AckedWrite};
+use crate::clients::Disconnected;
+use crate::membership::{MemberInfo, State, cluster_state, node_id, serving};
 
 /// Within this time all nodes have learned of a death, even those that are paused briefly. So no node counts
 /// on a dead one for longer.
-const REMEMBERED_MS: u64 = 3_500;
+const DEATH_DETECTION_MS_MAX: u64 = 3_500;
 /// How often nodes gossip.
-const GOSSIP_MS: u64 = 100;
+const GOSSIP_INTERVAL_MS: u64 = 100;
 /// How long a joining node waits for copies.
 const JOIN_TIMEOUT_MS: u64 = 3_000;
 
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) number: usize,
-    pub(super) core: Core,
+    pub(super) machine: StateMachine,
     pub(super) state: State,
     /// The number of copies that it is set to.
     copies: u8,
     /// The states in which this node believes others to be.
-    pub(super) seen: BTreeMap<Incarnation, Seen>,
+    pub(super) members: BTreeMap<Incarnation, MemberInfo>,
     pub(super) gate: ServingGate,
-    pub(super) majority: Majority,
+    pub(super) majority: MajorityState,
     /// Whether it was given a seed.
     seeded: bool,
     /// The last word of its gate; `told` is the last that the node has heard.
-    allowed: Option<Serving>,
-    pub(super) told: Option<Serving>,
+    gate_decision: Option<Serving>,
+    pub(super) serving: Option<Serving>,
     pub(super) ticks: u64,
     /// Events that came while the node is paused.
     pub(super) paused: Option<Vec<Event>>,
     /// Tells whether the node has just resumed, and so doubts what it sees.
-    stall: StallGuard,
+    stall: StallDetector,
 }
 
 impl Node {
     /// The node as others see it who believe that it is in this state.
-    pub(super) fn seen_as(&self, state: State) -> Seen {
-        Seen { id: self.id.clone(), state, copies: self.copies }
+    pub(super) fn member_info(&self, state: State) -> MemberInfo {
+        MemberInfo { id: self.id.clone(), state, copies: self.copies }
     }
 }
 
 impl World {
     /// Starts a node: the very first starts the cluster, others join as learners.
     pub(super) fn start(&mut self, number: usize, first: bool) -> anyhow::Result<Incarnation> {
-        let kept = self.has_disks().then(OnDisk::default);
-        self.start_with(number, first, kept)
+        let recovered = self.has_disks().then(RecoveredState::default);
+        self.start_with(number, first, recovered)
     }
 
     /// The same for a node that has a disk, of which `kept` was read.
@@ -74,222 +76,235 @@ impl World {
         &mut self,
         number: usize,
         first: bool,
-        kept: Option<OnDisk>,
+        recovered: Option<RecoveredState>,
     ) -> anyhow::Result<Incarnation> {
-        let id = node_id(number, self.random.random());
+        let id = node_id(number, self.rng.random());
         let node = id.incarnation;
-        let copies = match self.swarm.copies_vary {
-            true => self.random.random_range(self.swarm.all_copies()),
-            false => self.swarm.copies,
+        let copies = match self.config.copies_vary {
+            true => self.rng.random_range(self.config.copies_range()),
+            false => self.config.copies,
         };
-        let mut core = Core::new(node, self.settings(copies), self.random.random());
-        if self.swarm.people > 0 {
-            core.want_events(wanted());
+        let mut machine = StateMachine::new(node, self.settings(copies), self.rng.random());
+        if self.config.watched_users > 0 {
+            machine.set_webhook_filter(event_filter());
         }
-        let gate = ServingGate::new(Degraded::Half);
+        let gate = ServingGate::new(DegradedPolicy::Half);
         let state = if first { State::Up } else { State::Joining };
-        self.network.place(node, self.parts.of(number));
-        let heard = self.nodes.values().filter(|n| !self.outcasts.contains(&n.id.incarnation));
-        let heard = heard.filter(|n| !self.network.are_apart(node, n.id.incarnation));
+        self.network.set_side(node, self.sides.side_of(number));
+        let reachable = self.nodes.values().filter(|n| !self.blocked.contains(&n.id.incarnation));
+        let reachable = reachable.filter(|n| !self.network.are_partitioned(node, n.id.incarnation));
         // A new node doesn't see a node whose links ended because it was paused for long. It sees that node a
         // moment after it goes on.
-        let (isolated, seen): (Vec<&Node>, Vec<&Node>) =
-            heard.partition(|n| self.network.is_isolated(n.id.incarnation));
-        let as_seen = |n: &Node| n.seen_as(n.state);
-        let late: Vec<Seen> =
-            isolated.into_iter().filter(|n| n.paused.is_none()).map(as_seen).collect();
-        let mut seen: BTreeMap<Incarnation, Seen> =
-            seen.into_iter().map(|n| (n.id.incarnation, as_seen(n))).collect();
-        seen.insert(node, Seen { id: id.clone(), state, copies });
+        let (isolated, members): (Vec<&Node>, Vec<&Node>) =
+            reachable.partition(|n| self.network.is_isolated(n.id.incarnation));
+        let member_info = |n: &Node| n.member_info(n.state);
+        let late: Vec<MemberInfo> =
+            isolated.into_iter().filter(|n| n.paused.is_none()).map(member_info).collect();
+        let mut members: BTreeMap<Incarnation, MemberInfo> =
+            members.into_iter().map(|n| (n.id.incarnation, member_info(n))).collect();
+        members.insert(node, MemberInfo { id: id.clone(), state, copies });
         self.log(format_args!("{id} starts, set to {copies} copies"));
-        let (seeded, allowed, told) = (!first || self.swarm.splits, None, None);
-        let (ticks, paused, stall) = (0, None, StallGuard::new(GOSSIP_MS));
+        let (seeded, gate_decision, serving) = (!first || self.config.partitions, None, None);
+        let (ticks, paused, stall) = (0, None, StallDetector::new(GOSSIP_INTERVAL_MS));
         let new = Node {
             id,
             number,
-            core,
+            machine,
             state,
             copies,
-            seen,
+            members,
             gate,
-            majority: Majority::default(),
+            majority: MajorityState::default(),
             seeded,
-            allowed,
-            told,
+            gate_decision,
+            serving,
             ticks,
             paused,
             stall,
         };
         self.nodes.insert(node, new);
-        kept.map_or(Ok(()), |kept| self.plug_in(node, number, kept))?;
+        recovered.map_or(Ok(()), |recovered| self.attach_disk(node, number, recovered))?;
         self.last_change = self.now;
-        self.plan(Due::Tick(node), 1);
+        self.schedule(SimEvent::Tick(node), 1);
         if !first {
-            self.plan(Due::JoinTimeout(node), JOIN_TIMEOUT_MS);
+            self.schedule(SimEvent::JoinTimeout(node), JOIN_TIMEOUT_MS);
         }
-        self.spread(node, state);
-        for seen in late {
-            let wait = self.random.random_range(300..600);
-            self.plan(Due::Learn { by: node, seen }, wait);
+        self.gossip_state(node, state);
+        for members in late {
+            let delay_ms = self.rng.random_range(300..600);
+            self.schedule(SimEvent::LearnMember { observer: node, member: members }, delay_ms);
         }
-        if self.swarm.splits {
+        if self.config.partitions {
             let paused = self.nodes.iter().filter(|(_, it)| it.paused.is_some());
-            for whom in paused.map(|(whom, _)| *whom).collect::<Vec<_>>() {
-                self.plan_notice(node, whom, NOTICED_MS);
+            for peer in paused.map(|(peer, _)| *peer).collect::<Vec<_>>() {
+                self.schedule_detection(node, peer, DETECTION_MS);
             }
         }
-        self.look(node, true)?;
+        self.refresh_cluster_state(node, true)?;
         Ok(node)
     }
 
     /// All nodes learn of a node's state, each after a time of its own.
-    pub(super) fn spread(&mut self, node: Incarnation, state: State) {
-        let Some(seen) = self.nodes.get(&node).map(|n| n.seen_as(state)) else { return };
-        if !self.checks {
+    pub(super) fn gossip_state(&mut self, node: Incarnation, state: State) {
+        let Some(member) = self.nodes.get(&node).map(|n| n.member_info(state)) else { return };
+        if !self.checks_enabled {
             return;
         }
-        for by in self.nodes.keys().copied().collect::<Vec<_>>() {
-            let wait = match state {
-                State::Dead => self.random.random_range(400..900),
-                _ if by == node => 1,
-                _ => self.random.random_range(20..300),
+        for observer in self.nodes.keys().copied().collect::<Vec<_>>() {
+            let delay_ms = match state {
+                State::Dead => self.rng.random_range(400..900),
+                _ if observer == node => 1,
+                _ => self.rng.random_range(20..300),
             };
-            self.plan(Due::Learn { by, seen: seen.clone() }, wait);
+            self.schedule(SimEvent::LearnMember { observer, member: member.clone() }, delay_ms);
         }
     }
 
-    pub(super) fn learn(&mut self, by: Incarnation, seen: Seen) -> anyhow::Result<()> {
-        let alive = self.nodes.get(&seen.id.incarnation).map(|n| n.state);
-        let whom = seen.id.incarnation;
-        let outcast = |node| self.outcasts.contains(&node);
-        let is_alone = [by, whom].iter().any(|it| self.alone.contains(it));
+    pub(super) fn learn_member(
+        &mut self,
+        observer: Incarnation,
+        member: MemberInfo,
+    ) -> anyhow::Result<()> {
+        let alive = self.nodes.get(&member.id.incarnation).map(|n| n.state);
+        let peer = member.id.incarnation;
+        let is_blocked = |node| self.blocked.contains(&node);
+        let is_isolated = [observer, peer].iter().any(|it| self.isolated.contains(it));
         // A node that leaves runs until the others know it. Here it exits as soon as it is drained.
-        let has_left = seen.state == State::Leaving && !self.network.are_apart(by, whom);
-        let is_silent = self.swarm.splits && !self.hears(by, whom) && !has_left;
-        let is_apart = seen.state != State::Dead && (is_alone || is_silent);
-        if by != whom
-            && (is_apart || self.network.is_deaf(by) || outcast(whom) && seen.state != State::Dead)
+        let has_left =
+            member.state == State::Leaving && !self.network.are_partitioned(observer, peer);
+        let is_unreachable = self.config.partitions && !self.can_reach(observer, peer) && !has_left;
+        let is_cut_off = member.state != State::Dead && (is_isolated || is_unreachable);
+        if observer != peer
+            && (is_cut_off
+                || self.network.is_inbound_blocked(observer)
+                || is_blocked(peer) && member.state != State::Dead)
         {
             return Ok(());
         }
-        let Some(node) = self.nodes.get_mut(&by) else { return Ok(()) };
-        let known = node.seen.get(&seen.id.incarnation);
+        let Some(node) = self.nodes.get_mut(&observer) else { return Ok(()) };
+        let known = node.members.get(&member.id.incarnation);
         // News may arrive out of order; a state only advances.
-        if known.is_some_and(|k| k.state >= seen.state) && alive.is_none_or(|a| a != seen.state) {
+        if known.is_some_and(|k| k.state >= member.state) && alive.is_none_or(|a| a != member.state)
+        {
             return Ok(());
         }
-        if self.swarm.splits && seen.state != State::Dead {
+        if self.config.partitions && member.state != State::Dead {
             // Membership has one incarnation of each name, and the quorum counts on that.
-            let earlier = node.seen.values_mut().filter(|it| it.id.name == seen.id.name);
+            let earlier = node.members.values_mut().filter(|it| it.id.name == member.id.name);
             earlier.for_each(|it| it.state = State::Dead);
         }
-        node.seen.insert(seen.id.incarnation, seen);
-        self.look(by, true)
+        node.members.insert(member.id.incarnation, member);
+        self.refresh_cluster_state(observer, true)
     }
 
     /// Looks whether a node may serve, and tells it if that or what it sees has changed.
-    pub(super) fn look(&mut self, by: Incarnation, changed: bool) -> anyhow::Result<()> {
-        let Some(node) = self.nodes.get_mut(&by) else { return Ok(()) };
+    pub(super) fn refresh_cluster_state(
+        &mut self,
+        node_id: Incarnation,
+        changed: bool,
+    ) -> anyhow::Result<()> {
+        let Some(node) = self.nodes.get_mut(&node_id) else { return Ok(()) };
         // A process that doesn't run judges nothing.
-        if node.paused.is_some() || node.state == State::Joining && self.power.holds_back() {
+        if node.paused.is_some() || node.state == State::Joining && self.power.is_recovering() {
             return Ok(());
         }
         // Ticks that are rare on purpose are no stall.
         let stalled = self.tick_ms == TICK_MS && node.stall.observe(Millis(self.now));
         if self.tick_ms != TICK_MS {
-            node.stall = StallGuard::new(GOSSIP_MS);
+            node.stall = StallDetector::new(GOSSIP_INTERVAL_MS);
         }
-        let seen: Vec<Seen> = node.seen.values().cloned().collect();
-        let majority = self.has_majority(by, &seen, stalled);
-        let Some(node) = self.nodes.get_mut(&by) else { return Ok(()) };
-        let status = node.core.status();
-        let repaired = status.slots_claiming == 0 && status.copies.unrepaired == 0;
+        let members: Vec<MemberInfo> = node.members.values().cloned().collect();
+        let majority = self.has_majority(node_id, &members, stalled);
+        let Some(node) = self.nodes.get_mut(&node_id) else { return Ok(()) };
+        let status = node.machine.status();
+        let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
         let me = (&node.id, node.seeded);
         let serving =
-            serving(&mut node.gate, &seen, me, (repaired, stalled, majority), Millis(self.now));
-        let memberships = self.swarm.majority.then(|| node.majority.memberships());
-        let told = node.core.ownership().outlook();
-        let is_told =
-            told.memberships.as_ref() == memberships && told.absent == node.majority.absent;
-        if !changed && node.allowed == Some(serving) && is_told {
+            serving(&mut node.gate, &members, me, (repaired, stalled, majority), Millis(self.now));
+        let memberships = self.config.majority.then(|| node.majority.memberships());
+        let current = node.machine.ownership().cluster_state();
+        let is_current =
+            current.memberships.as_ref() == memberships && current.absent == node.majority.absent;
+        if !changed && node.gate_decision == Some(serving) && is_current {
             return Ok(());
         }
-        node.allowed = Some(serving);
-        let mut outlook = outlook(&seen, self.swarm.slots, serving);
-        Arc::make_mut(&mut outlook).memberships = memberships.cloned();
-        Arc::make_mut(&mut outlook).absent.clone_from(&node.majority.absent);
-        self.tell(by, Event::Outlook(outlook))
+        node.gate_decision = Some(serving);
+        let mut cluster = cluster_state(&members, self.config.slots, serving);
+        Arc::make_mut(&mut cluster).memberships = memberships.cloned();
+        Arc::make_mut(&mut cluster).absent.clone_from(&node.majority.absent);
+        self.dispatch(node_id, Event::ClusterState(cluster))
     }
 
-    pub(super) fn tell(&mut self, node: Incarnation, event: Event) -> anyhow::Result<()> {
+    pub(super) fn dispatch(&mut self, node: Incarnation, event: Event) -> anyhow::Result<()> {
         let Some(target) = self.nodes.get_mut(&node) else { return Ok(()) };
-        if let Some(waiting) = &mut target.paused {
+        if let Some(queued) = &mut target.paused {
             if !matches!(event, Event::Tick) {
-                waiting.push(event);
+                queued.push(event);
             }
             return Ok(());
         }
-        if let Event::Outlook(outlook) = &event {
-            target.told = Some(outlook.serving);
+        if let Event::ClusterState(cluster) = &event {
+            target.serving = Some(cluster.serving);
         }
-        self.answerer = answerer(&event);
-        let before = target.core.ownership().counts();
+        self.responder = responder(&event);
+        let before = target.machine.ownership().counters();
         let mut actions = Vec::new();
-        let at_once = reply_at_once(&target.core, &event, Millis(self.now));
-        target.core.handle(event, Millis(self.now), &mut actions);
-        if let Some((id, expected)) = at_once {
-            let is_it = |it: &Action| matches!(it, Action::Reply { to, reply } if (*to, reply) == (id, &expected));
+        let fast_reply = fast_path_reply(&target.machine, &event, Millis(self.now));
+        target.machine.handle(event, Millis(self.now), &mut actions);
+        if let Some((id, expected)) = fast_reply {
+            let is_expected_reply = |it: &Action| matches!(it, Action::Reply { to, reply } if (*to, reply) == (id, &expected));
             anyhow::ensure!(
-                actions.iter().any(is_it),
+                actions.iter().any(is_expected_reply),
                 "{node:?} shows {expected:?} without a request, but not with one"
             );
         }
-        let after = target.core.ownership().counts();
-        let claimed = (after.begun > before.begun).then_some(target.told).flatten();
-        if self.checks {
-            let ownership = target.core.ownership();
-            self.promises.check((node, ownership), self.swarm.slots, claimed, self.now)?;
+        let after = target.machine.ownership().counters();
+        let claimed =
+            (after.claims_started > before.claims_started).then_some(target.serving).flatten();
+        if self.checks_enabled {
+            let ownership = target.machine.ownership();
+            self.promises.check((node, ownership), self.config.slots, claimed, self.now)?;
         }
-        if after.begun > before.begun {
-            self.claims(node);
+        if after.claims_started > before.claims_started {
+            self.on_claim_started(node);
             self.log(format_args!("{node:?} begins a claim"));
         }
-        if after.won > before.won {
-            let slots = after.won - before.won;
+        if after.slots_won > before.slots_won {
+            let slots = after.slots_won - before.slots_won;
             self.log(format_args!("{node:?} has won {slots} slots"));
-            self.observe_win(node);
+            self.observe_claim_won(node);
         }
         self.outcome.mark_counts(before, after);
         for action in actions {
-            self.act(node, action)?;
+            self.perform_action(node, action)?;
         }
-        self.answerer = None;
+        self.responder = None;
         Ok(())
     }
 
-    fn act(&mut self, node: Incarnation, action: Action) -> anyhow::Result<()> {
+    fn perform_action(&mut self, node: Incarnation, action: Action) -> anyhow::Result<()> {
         match action {
-            Action::Send(Sending { to, lane, frame }) => {
+            Action::Send(OutgoingFrame { to, lane, frame }) => {
                 if let PeerFrame::Replicate { tails } = &frame {
-                    self.made.note(tails);
+                    self.write_stamps.record(tails);
                 }
-                self.check_sent(node, &frame)?;
+                self.check_peer_ack(node, &frame)?;
                 for to in to {
                     self.send(node, to, lane, &frame)?;
                 }
             }
-            Action::Reply { to, reply } => self.replied(node, to, reply)?,
-            Action::Deliver { delivery, .. } => self.delivered(node, &delivery)?,
-            Action::Tell(batch) => self.tell_backend(node, batch)?,
-            Action::Store => self.store(node),
+            Action::Reply { to, reply } => self.handle_reply(node, to, reply)?,
+            Action::Deliver { delivery, .. } => self.handle_delivery(node, &delivery)?,
+            Action::DispatchWebhooks(batch) => self.send_webhook_batch(node, batch)?,
+            Action::SyncJournal => self.request_write(node),
             Action::Drained => {
                 self.log(format_args!("{node:?} is drained"));
                 self.outcome.mark("leave", 1);
-                self.remove(node);
+                self.remove_node(node);
             }
             Action::CaughtUp => {
                 self.outcome.mark("taught before up", 1);
-                self.turn_up(node)?;
+                self.mark_up(node)?;
             }
             // Only the server API needs it, and these nodes have none.
             Action::Echo { .. } => {}
@@ -297,57 +312,73 @@ impl World {
         Ok(())
     }
 
-    /// Checks what an owner tells another node, at the moment when it does. [`World::check_told`] checks what
+    /// Checks what an owner tells another node, at the moment when it does. [`World::check_client_ack`] checks what
     /// it tells its own clients.
-    fn check_sent(&self, owner: Incarnation, frame: &PeerFrame) -> anyhow::Result<()> {
+    fn check_peer_ack(&self, owner: Incarnation, frame: &PeerFrame) -> anyhow::Result<()> {
         let PeerFrame::Result { slot, outcome, .. } = frame else { return Ok(()) };
         match *outcome {
-            Outcome::Published { position: Some(position), copies } if self.checks => {
-                self.check_enough(owner, copies)?;
-                let core = self.nodes.get(&owner).map(|node| &node.core);
-                let place = (*slot, position);
-                let held = core.and_then(|core| holders::publication(core, &self.channels, place));
-                held.map_or(Ok(()), |held| {
-                    holders::check(&self.holders(self.remembered_ms()), *slot, held, copies)
-                        .with_context(|| format!("{owner:?} acknowledges {position:?}"))
+            Outcome::Published { position: Some(position), replicas: copies }
+                if self.checks_enabled =>
+            {
+                self.check_replica_count(owner, copies)?;
+                let machine = self.nodes.get(&owner).map(|node| &node.machine);
+                let location = (*slot, position);
+                let write = machine.and_then(|machine| {
+                    replication::publication(machine, &self.channels, location)
+                });
+                write.map_or(Ok(()), |write| {
+                    replication::check(
+                        &self.replica_nodes(self.death_detection_ms()),
+                        *slot,
+                        write,
+                        copies,
+                    )
+                    .with_context(|| format!("{owner:?} acknowledges {position:?}"))
                 })
             }
-            Outcome::Changed { copies } if self.checks => self.check_enough(owner, copies),
+            Outcome::Changed { replicas: copies } if self.checks_enabled => {
+                self.check_replica_count(owner, copies)
+            }
             _ => Ok(()),
         }
     }
 
     /// Checks that enough nodes hold what a node acknowledges to its client.
-    pub(super) fn check_told(
+    pub(super) fn check_client_ack(
         &self,
         node: Incarnation,
-        held: Held<'_>,
+        write: AckedWrite<'_>,
         copies: u8,
     ) -> anyhow::Result<()> {
-        if !self.checks {
+        if !self.checks_enabled {
             return Ok(());
         }
-        if self.answerer.is_none() {
-            self.check_enough(node, copies)?;
+        if self.responder.is_none() {
+            self.check_replica_count(node, copies)?;
         }
-        let (Held::Publication(channel, ..) | Held::Change(channel, ..)) = held;
+        let (AckedWrite::Publication(channel, ..) | AckedWrite::Change(channel, ..)) = write;
         // The node may have been paused itself since it was told.
-        let holders = self.holders(2 * self.remembered_ms());
-        holders::check(&holders, channel.slot(self.swarm.slots), held, copies)
+        let replicas = self.replica_nodes(2 * self.death_detection_ms());
+        replication::check(&replicas, channel.slot(self.config.slots), write, copies)
             .with_context(|| format!("{node:?} tells a client"))
     }
 
-    fn check_enough(&self, owner: Incarnation, copies: u8) -> anyhow::Result<()> {
-        let serving = self.nodes.get(&owner).and_then(|node| node.told);
+    fn check_replica_count(&self, owner: Incarnation, copies: u8) -> anyhow::Result<()> {
+        let serving = self.nodes.get(&owner).and_then(|node| node.serving);
         // The node may have been told of a greater number a moment ago.
-        holders::check_enough(owner, serving, *self.swarm.all_copies().start(), copies)
+        replication::check_replica_count(
+            owner,
+            serving,
+            *self.config.copies_range().start(),
+            copies,
+        )
     }
 
     /// The living nodes, and those that died within this time: they held what they said that they held.
-    fn holders(&self, died_within_ms: u64) -> Vec<(Incarnation, &Core)> {
-        let living = self.nodes.iter().map(|(node, n)| (*node, &n.core));
+    fn replica_nodes(&self, died_within_ms: u64) -> Vec<(Incarnation, &StateMachine)> {
+        let alive = self.nodes.iter().map(|(node, n)| (*node, &n.machine));
         let dead = self.dead.iter().filter(|(at, ..)| self.now - at < died_within_ms);
-        living.chain(dead.map(|(_, node, core)| (*node, core))).collect()
+        alive.chain(dead.map(|(_, node, machine)| (*node, machine))).collect()
     }
 
     fn send(
@@ -357,91 +388,95 @@ impl World {
         lane: Lane,
         frame: &PeerFrame,
     ) -> anyhow::Result<()> {
-        for (at, flight) in
-            self.network.send((from, to, lane), frame, self.now, &mut self.random)?
+        for (at, in_flight) in
+            self.network.send((from, to, lane), frame, self.now, &mut self.rng)?
         {
-            self.sent.frames += 1;
-            self.sent.bytes += flight.bytes().len() as u64;
-            if flight.lane == Lane::Bulk {
-                self.copies(from, to, at);
+            self.traffic.frames += 1;
+            self.traffic.bytes += in_flight.bytes().len() as u64;
+            if in_flight.lane == Lane::Bulk {
+                self.on_snapshot_chunk_sent(from, to, at);
             }
-            self.plan_at(Due::Arrive(flight), at);
+            self.schedule_at(SimEvent::DeliverFrame(in_flight), at);
         }
         Ok(())
     }
 
-    pub(super) fn turn_up(&mut self, node: Incarnation) -> anyhow::Result<()> {
+    pub(super) fn mark_up(&mut self, node: Incarnation) -> anyhow::Result<()> {
         if let Some(joiner) = self.nodes.get_mut(&node)
             && joiner.state == State::Joining
         {
             joiner.state = State::Up;
             self.log(format_args!("{node:?} turns up"));
-            self.spread(node, State::Up);
+            self.gossip_state(node, State::Up);
         }
         Ok(())
     }
 
     /// A node and its connections are gone; its clients look for another.
-    pub(super) fn remove(&mut self, node: Incarnation) {
+    pub(super) fn remove_node(&mut self, node: Incarnation) {
         if self.nodes.contains_key(&node) {
-            self.spread(node, State::Dead);
-            let gone = self.nodes.remove(&node);
-            if let Some(gone) = gone.as_ref().filter(|_| !self.has_disks()) {
-                self.observe_wipe(gone.number);
+            self.gossip_state(node, State::Dead);
+            let removed = self.nodes.remove(&node);
+            if let Some(removed) = removed.as_ref().filter(|_| !self.has_disks()) {
+                self.observe_wipe(removed.number);
             }
             self.last_change = self.now;
-            let longest_ms = 2 * self.remembered_ms();
-            self.dead.retain(|(at, ..)| self.now - at < longest_ms);
-            self.dead.extend(gone.map(|gone| (self.now, node, gone.core)));
-            let Gone { subscribers, unknown } = self.clients.forget_node(node);
+            let retain_ms = 2 * self.death_detection_ms();
+            self.dead.retain(|(at, ..)| self.now - at < retain_ms);
+            self.dead.extend(removed.map(|removed| (self.now, node, removed.machine)));
+            let Disconnected { subscribers, unknown } = self.clients.disconnect_node(node);
             for client in subscribers {
-                let wait = self.random.random_range(20..500);
-                self.plan(Due::Resubscribe(client), wait);
+                let delay_ms = self.rng.random_range(20..500);
+                self.schedule(SimEvent::Resubscribe(client), delay_ms);
             }
             for (channel, payload) in unknown {
-                self.plan(Due::Repeat { channel, payload }, 300);
+                self.schedule(SimEvent::RetryPublish { channel, payload }, 300);
             }
         }
     }
 
     /// For how long a node may count on a dead one.
-    fn remembered_ms(&self) -> u64 {
-        let paused_ms = if self.swarm.long_pauses { LONGEST_PAUSE_MS } else { 0 };
-        REMEMBERED_MS + paused_ms
+    fn death_detection_ms(&self) -> u64 {
+        let paused_ms = if self.config.long_pauses { PAUSE_MS_MAX } else { 0 };
+        DEATH_DETECTION_MS_MAX + paused_ms
     }
 
-    pub(super) fn up(&self) -> Vec<Incarnation> {
+    pub(super) fn up_nodes(&self) -> Vec<Incarnation> {
         let up = self
             .nodes
             .iter()
-            .filter(|(node, n)| n.state == State::Up && !self.outcasts.contains(node));
+            .filter(|(node, n)| n.state == State::Up && !self.blocked.contains(node));
         up.map(|(node, _)| *node).collect()
     }
 
-    pub(super) fn any_up(&mut self) -> Option<Incarnation> {
-        let up = self.up();
-        (!up.is_empty()).then(|| up[self.random.random_range(0..up.len())])
+    pub(super) fn random_up_node(&mut self) -> Option<Incarnation> {
+        let up = self.up_nodes();
+        (!up.is_empty()).then(|| up[self.rng.random_range(0..up.len())])
     }
 
     /// The nodes that can be heard, as they are.
-    pub(super) fn truth(&self) -> Vec<Seen> {
-        let heard = self.nodes.values().filter(|n| !self.outcasts.contains(&n.id.incarnation));
-        heard.map(|node| node.seen_as(node.state)).collect()
+    pub(super) fn true_members(&self) -> Vec<MemberInfo> {
+        let reachable = self.nodes.values().filter(|n| !self.blocked.contains(&n.id.incarnation));
+        reachable.map(|node| node.member_info(node.state)).collect()
     }
 }
 
 /// The node whose answers to this node's clients are in this event.
-fn answerer(event: &Event) -> Option<Incarnation> {
+fn responder(event: &Event) -> Option<Incarnation> {
     let Event::Frames { from, frames } = event else { return None };
-    let answers =
-        |frame: &PeerFrame| matches!(frame, PeerFrame::Result { .. } | PeerFrame::Answer { .. });
-    frames.iter().any(answers).then_some(*from)
+    let is_response =
+        |frame: &PeerFrame| matches!(frame, PeerFrame::Result { .. } | PeerFrame::Response { .. });
+    frames.iter().any(is_response).then_some(*from)
 }
 
 /// The reply that a shell would take from the cores in place of this event. All promises hold for it if the event has the
 /// same one.
-fn reply_at_once(core: &Core, event: &Event, now: Millis) -> Option<(RequestId, Reply)> {
-    let Event::Request(Request { id, ask, .. }) = event else { return None };
-    let Ask::Read(Query::Values(ValueQuery::Read(key))) = ask else { return None };
-    Some((*id, Reply::Value(ValueAnswer::State(core.value(key, now)?))))
+fn fast_path_reply(
+    machine: &StateMachine,
+    event: &Event,
+    now: Millis,
+) -> Option<(RequestId, Reply)> {
+    let Event::Request(Request { id, kind, .. }) = event else { return None };
+    let RequestKind::Read(Query::Values(ValueQuery::Read(key))) = kind else { return None };
+    Some((*id, Reply::Value(ValueResponse::State(machine.try_read_value(key, now)?))))
 }

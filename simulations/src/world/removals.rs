@@ -3,14 +3,14 @@ use std::sync::Arc;
 
 use rand::Rng;
 
-use orbweb::delivery::event::Ask;
+use orbweb::delivery::event::RequestKind;
 use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::Incarnation;
 use orbweb::protocol::message::Message;
-use orbweb::protocol::peer::Body;
+use orbweb::protocol::peer::OperationBody;
 
-use super::{Due, World};
-use crate::clients::Asked;
+use super::{SimEvent, World};
+use crate::clients::PendingRequest;
 
 /// How many such channels there are.
 const CHANNELS: u32 = 3;
@@ -21,29 +21,35 @@ const REMOVE_EVERY: u32 = 6;
 
 impl World {
     /// Publishes to one of the channels, shows something there that isn't kept, or removes its history.
-    pub(super) fn remove_some(&mut self) -> anyhow::Result<()> {
-        self.plan(Due::RemoveSome, self.swarm.publish_every_ms * STEP_EVERY);
-        let Some(node) = self.any_up() else { return Ok(()) };
-        let channel = Channel::parse(&format!("r{}", self.random.random_range(0..CHANNELS)))?;
-        match self.random.random_range(0..REMOVE_EVERY) {
+    pub(super) fn step_removals(&mut self) -> anyhow::Result<()> {
+        self.schedule(SimEvent::RemovalStep, self.config.publish_interval_ms * STEP_EVERY);
+        let Some(node) = self.random_up_node() else { return Ok(()) };
+        let channel = Channel::parse(&format!("r{}", self.rng.random_range(0..CHANNELS)))?;
+        match self.rng.random_range(0..REMOVE_EVERY) {
             0 => {}
-            1 => return self.show(node, channel),
+            1 => return self.publish_skip_history(node, channel),
             _ => {
-                self.clients.removals.publish(&channel, self.clients.sent + 1, self.now);
+                self.clients.removals.begin_publish(&channel, self.clients.sent + 1, self.now);
                 return self.publish_on(node, channel, false);
             }
         }
-        let number = self.clients.removals.remove(&channel, self.now);
-        let asked = Asked::Remove { channel: channel.clone(), number };
-        self.ask(node, channel, Ask::Operation(Body::RemoveHistory), Some(asked))
+        let number = self.clients.removals.begin_removal(&channel, self.now);
+        let pending = PendingRequest::RemoveHistory { channel: channel.clone(), number };
+        self.send_request(
+            node,
+            channel,
+            RequestKind::Operation(OperationBody::RemoveHistory),
+            Some(pending),
+        )
     }
 
-    fn show(&mut self, node: Incarnation, channel: Channel) -> anyhow::Result<()> {
+    fn publish_skip_history(&mut self, node: Incarnation, channel: Channel) -> anyhow::Result<()> {
         let payload = self.next_payload(node);
         let text = payload.to_string();
         let message = Arc::new(Message { data: text.clone().into(), ..Message::default() });
-        let asked = Asked::Show { channel: channel.clone(), payload };
-        let ask = Ask::Operation(Body::Show { message, key: text.into() });
-        self.ask(node, channel, ask, Some(asked))
+        let pending = PendingRequest::PublishSkipHistory { channel: channel.clone(), payload };
+        let kind =
+            RequestKind::Operation(OperationBody::PublishTransient { message, key: text.into() });
+        self.send_request(node, channel, kind, Some(pending))
     }
 }

@@ -8,19 +8,19 @@ use orbweb::delivery::event::{Event, TICK_MS};
 use orbweb::ownership::serving::Serving;
 use orbweb::protocol::ids::{Incarnation, Slot};
 
-use super::observer::SlotRecord;
-use super::splits::Parts;
+use super::observer::SlotObservation;
+use super::partitions::Sides;
 use super::timeline::Timeline;
-use super::{CALM_AFTER_MS, CALM_TICK_MS, Due, World};
+use super::{SLOW_TICK_MS, SLOW_TICKS_AFTER_MS, SimEvent, World};
 use crate::checkers::linearizable::ValueHistory;
 use crate::disk::Disk;
-use crate::membership::{State, outlook};
-use crate::options::Swarm;
+use crate::membership::{State, cluster_state};
+use crate::options::RunConfig;
 use crate::plans::plan::{Fault, Plan, Step};
-use crate::plans::workload::{self, Invocation, MOMENTS_MS, Side};
+use crate::plans::workload::{self, Invocation, OFFSETS_MS, Side};
 
 /// The nodes have joined within this time, and are the stable membership within the next.
-const JOINED_MS: u64 = 4_000;
+const JOIN_MS: u64 = 4_000;
 const STABLE_MS: u64 = 11_000;
 /// Time for a request in a healthy cluster.
 const REQUEST_MS: u64 = 500;
@@ -31,18 +31,18 @@ const DRAIN_MS: u64 = 3_000;
 /// How often to look for nodes that must start or exit.
 const SUPERVISE_MS: u64 = 100;
 /// After the faults, clients try so many times, with this pause, until each of their requests succeeds.
-const TRIES: usize = 8;
-const TRY_MS: u64 = 5_000;
+const ATTEMPTS_MAX: usize = 8;
+const ATTEMPT_INTERVAL_MS: u64 = 5_000;
 
 /// The histories of a run's clients, and the promises that apply to them.
 pub(crate) struct Observation {
     pub(crate) histories: BTreeMap<usize, ValueHistory>,
-    pub(crate) slot: SlotRecord,
-    pub(crate) small_part_served: Option<String>,
+    pub(crate) slot: SlotObservation,
+    pub(crate) minority_served: Option<String>,
     /// Whether all requests succeeded in the end.
     pub(crate) is_available: bool,
     /// When clients began their last requests.
-    pub(crate) last_try: u64,
+    pub(crate) last_attempt_at: u64,
 }
 
 /// A world whose faults a plan dictates. Nodes are named by their numbers.
@@ -60,11 +60,11 @@ struct ScriptedWorld {
 
 /// Runs a plan. Fails only if the cluster doesn't form, or a check of single nodes fails.
 pub(crate) fn run(plan: &Plan, seed: u64, timeline: Timeline) -> anyhow::Result<Observation> {
-    let world = World::new(Swarm::for_plan(plan.cluster), seed, timeline);
-    let world = World { runs_out: false, checks_disks: false, ..world };
+    let world = World::new(RunConfig::for_plan(plan.cluster), seed, timeline);
+    let world = World { memory_pressure: false, disk_checks_enabled: false, ..world };
     let (roles, held_down, exited, leaving) = Default::default();
     let mut scripted = ScriptedWorld { world, roles, held_down, exited, leaving };
-    scripted.form()?;
+    scripted.form_cluster()?;
     for (number, step) in plan.steps.iter().enumerate() {
         scripted.step(number, step).with_context(|| format!("in step {number}"))?;
     }
@@ -72,57 +72,59 @@ pub(crate) fn run(plan: &Plan, seed: u64, timeline: Timeline) -> anyhow::Result<
 }
 
 impl ScriptedWorld {
-    fn form(&mut self) -> anyhow::Result<()> {
-        for number in 0..self.world.swarm.nodes {
+    fn form_cluster(&mut self) -> anyhow::Result<()> {
+        for number in 0..self.world.config.nodes {
             self.world.start(number, number == 0)?;
         }
-        self.world.plan(Due::Observe, 0);
-        self.pass(JOINED_MS)?;
-        self.pass_calmly(STABLE_MS)?;
-        ensure!(self.world.is_whole(), "I8: the cluster hasn't formed");
-        let mut rest = self.world.truth();
-        while let Some(home) = outlook(&rest, 1, Serving::Full).placement.home(Slot(0)) {
+        self.world.schedule(SimEvent::ObserveReplicas, 0);
+        self.run_for(JOIN_MS)?;
+        self.run_with_slow_ticks(STABLE_MS)?;
+        ensure!(self.world.is_healthy(), "I8: the cluster hasn't formed");
+        let mut remaining = self.world.true_members();
+        while let Some(owner) =
+            cluster_state(&remaining, 1, Serving::Full).placement.preferred_owner(Slot(0))
+        {
             let role = char::from(b'a' + self.roles.len() as u8);
-            self.world.log(format_args!("{role} is {}", self.world.nodes[&home].id));
-            self.roles.push(self.world.nodes[&home].number);
-            rest.retain(|seen| seen.id.incarnation != home);
+            self.world.log(format_args!("{role} is {}", self.world.nodes[&owner].id));
+            self.roles.push(self.world.nodes[&owner].number);
+            remaining.retain(|member| member.id.incarnation != owner);
         }
-        self.invoke(self.roles[0], workload::opening())?;
-        self.pass(REQUEST_MS)?;
+        self.invoke(self.roles[0], workload::initial_writes())?;
+        self.run_for(REQUEST_MS)?;
         ensure!(self.has_succeeded_since(0), "I18: a healthy cluster refuses values");
         Ok(())
     }
 
     fn step(&mut self, number: usize, step: &Step) -> anyhow::Result<()> {
         self.world.log(format_args!("step {number}: {step}"));
-        let began = self.world.now;
+        let started_at = self.world.now;
         let faulty: Vec<usize> = step.roles.iter().map(|role| self.roles[*role]).collect();
         self.prepare(step, &faulty)?;
-        for moment in MOMENTS_MS.into_iter().filter(|moment| *moment < step.wait_ms) {
-            self.pass(began + moment - self.world.now)?;
+        for offset_ms in OFFSETS_MS.into_iter().filter(|offset_ms| *offset_ms < step.wait_ms) {
+            self.run_for(started_at + offset_ms - self.world.now)?;
             for (side, node) in self.writers(&faulty) {
-                self.invoke(node, workload::writes(number, step.writers, side, moment))?;
+                self.invoke(node, workload::writes(number, step.writers, side, offset_ms))?;
             }
-            if moment == 0 {
-                faulty.iter().try_for_each(|node| self.strike(step.fault, *node))?;
+            if offset_ms == 0 {
+                faulty.iter().try_for_each(|node| self.inject(step.fault, *node))?;
             }
             for node in self.roles.clone() {
-                self.invoke(node, workload::reads(moment))?;
+                self.invoke(node, workload::reads(offset_ms))?;
             }
         }
-        self.pass(began + step.wait_ms.min(CALM_AFTER_MS) - self.world.now)?;
-        self.pass_calmly(step.wait_ms.saturating_sub(CALM_AFTER_MS))
+        self.run_for(started_at + step.wait_ms.min(SLOW_TICKS_AFTER_MS) - self.world.now)?;
+        self.run_with_slow_ticks(step.wait_ms.saturating_sub(SLOW_TICKS_AFTER_MS))
     }
 
     /// Ends the faults that a step replaces, and makes its cut. So its first writes meet a cut that nobody has noticed.
     fn prepare(&mut self, step: &Step, faulty: &[usize]) -> anyhow::Result<()> {
-        let mut parts = if step.overlaps { self.world.parts.clone() } else { Parts::default() };
+        let mut sides = if step.overlaps { self.world.sides.clone() } else { Sides::default() };
         match step.fault {
-            Fault::Cut => parts.cut_off(faulty),
-            Fault::Isolate => faulty.chunks(1).for_each(|node| parts.cut_off(node)),
+            Fault::Cut => sides.add_side(faulty),
+            Fault::Isolate => faulty.chunks(1).for_each(|node| sides.add_side(node)),
             _ => {}
         }
-        self.world.split(parts)?;
+        self.world.set_partition(sides)?;
         if step.overlaps { Ok(()) } else { self.revive() }
     }
 
@@ -135,20 +137,20 @@ impl ScriptedWorld {
 
     /// The first running node among the faulty ones, and the first among the others.
     fn writers(&self, faulty: &[usize]) -> Vec<(Side, usize)> {
-        let runs = |number: &usize| self.node(*number).is_some();
-        let is_awake = |number: &usize| {
+        let is_running = |number: &usize| self.node(*number).is_some();
+        let is_active = |number: &usize| {
             self.node(*number).is_some_and(|node| self.world.nodes[&node].paused.is_none())
         };
-        let inside = faulty.iter().copied().find(runs);
-        let others = self.roles.iter().copied().filter(|it| !faulty.contains(it) && is_awake(it));
+        let inside = faulty.iter().copied().find(is_running);
+        let others = self.roles.iter().copied().filter(|it| !faulty.contains(it) && is_active(it));
         // Earlier faults may have cut off some of the others, too.
-        let outside = others.min_by_key(|number| self.world.parts.of(*number));
+        let outside = others.min_by_key(|number| self.world.sides.side_of(*number));
         let sides = [(Side::Inside, inside), (Side::Outside, outside)];
         sides.into_iter().filter_map(|(side, node)| Some((side, node?))).collect()
     }
 
     /// Causes a fault of a process.
-    fn strike(&mut self, fault: Fault, number: usize) -> anyhow::Result<()> {
+    fn inject(&mut self, fault: Fault, number: usize) -> anyhow::Result<()> {
         match (fault, self.node(number)) {
             (Fault::Pause, Some(node)) => self.world.pause_until_resumed(node),
             (Fault::Restart, Some(node)) => self.leave(node, number)?,
@@ -159,7 +161,7 @@ impl ScriptedWorld {
             (Fault::Crash, _) => self.kill(number),
             (Fault::Wipe, _) => {
                 self.kill(number);
-                self.world.disks.all.insert(number, Disk::default());
+                self.world.disks.by_node.insert(number, Disk::default());
                 self.world.observe_wipe(number);
             }
             _ => {}
@@ -174,15 +176,15 @@ impl ScriptedWorld {
         };
         leaver.state = State::Leaving;
         self.leaving.insert(node, (number, self.world.now));
-        self.world.spread(node, State::Leaving);
-        self.world.tell(node, Event::Leave)
+        self.world.gossip_state(node, State::Leaving);
+        self.world.dispatch(node, Event::Leave)
     }
 
     fn kill(&mut self, number: usize) {
         self.world.log(format_args!("n{number} exits"));
         if let Some(node) = self.node(number) {
             self.leaving.remove(&node);
-            self.world.remove(node);
+            self.world.remove_node(node);
         }
         if self.world.has_disks() {
             self.world.power_off(number);
@@ -213,19 +215,22 @@ impl ScriptedWorld {
     /// Ends all faults. Clients of all nodes try until they succeed twice in a row: a late merge may still change values.
     fn finish(mut self, steps: usize) -> anyhow::Result<Observation> {
         self.world.log("faults stop");
-        self.world.split(Parts::default())?;
+        self.world.set_partition(Sides::default())?;
         self.revive()?;
-        let (mut successes, mut last_try) = (0, 0);
-        for _ in 0..TRIES {
-            self.pass(TRY_MS - REQUEST_MS)?;
-            last_try = self.world.now;
+        let (mut successes, mut last_attempt_at) = (0, 0);
+        for _ in 0..ATTEMPTS_MAX {
+            self.run_for(ATTEMPT_INTERVAL_MS - REQUEST_MS)?;
+            last_attempt_at = self.world.now;
             for node in self.roles.clone() {
-                self.invoke(node, workload::closing(steps))?;
+                self.invoke(node, workload::final_reads(steps))?;
             }
-            self.pass(REQUEST_MS)?;
-            let all_run = self.world.nodes.len() == self.roles.len();
-            successes =
-                if all_run && self.has_succeeded_since(last_try) { successes + 1 } else { 0 };
+            self.run_for(REQUEST_MS)?;
+            let all_running = self.world.nodes.len() == self.roles.len();
+            successes = if all_running && self.has_succeeded_since(last_attempt_at) {
+                successes + 1
+            } else {
+                0
+            };
             if successes == 2 {
                 break;
             }
@@ -234,9 +239,9 @@ impl ScriptedWorld {
         Ok(Observation {
             histories: clients.histories,
             slot: observer.slots.remove(&Slot(0)).unwrap_or_default(),
-            small_part_served: observer.small_part_served,
+            minority_served: observer.minority_served,
             is_available: successes > 0,
-            last_try,
+            last_attempt_at,
         })
     }
 
@@ -255,7 +260,7 @@ impl ScriptedWorld {
         self.world.nodes.iter().find(|(_, node)| node.number == number).map(|(node, _)| *node)
     }
 
-    fn pass(&mut self, ms: u64) -> anyhow::Result<()> {
+    fn run_for(&mut self, ms: u64) -> anyhow::Result<()> {
         let until = self.world.now + ms;
         while self.world.now < until {
             self.world.advance(until.min(self.world.now + SUPERVISE_MS))?;
@@ -265,11 +270,11 @@ impl ScriptedWorld {
     }
 
     /// Lets time pass with rare ticks. In the end, all nodes tick as usual again.
-    fn pass_calmly(&mut self, ms: u64) -> anyhow::Result<()> {
-        let usual_ms = ms.min(CALM_TICK_MS + REQUEST_MS);
-        self.world.tick_ms = CALM_TICK_MS;
-        self.pass(ms - usual_ms)?;
+    fn run_with_slow_ticks(&mut self, ms: u64) -> anyhow::Result<()> {
+        let usual_ms = ms.min(SLOW_TICK_MS + REQUEST_MS);
+        self.world.tick_ms = SLOW_TICK_MS;
+        self.run_for(ms - usual_ms)?;
         self.world.tick_ms = TICK_MS;
-        self.pass(usual_ms)
+        self.run_for(usual_ms)
     }
 }

@@ -7,52 +7,52 @@ use std::rc::Rc;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::network::Flight;
+use crate::network::InFlightFrame;
 
 /// How many lines are kept: what led to a failure is at the end.
 const LINES_MAX: usize = 300;
 
 /// See the module.
 #[derive(Clone, Default)]
-pub(crate) struct Timeline(Rc<RefCell<Told>>);
+pub(crate) struct Timeline(Rc<RefCell<Inner>>);
 
 #[derive(Default)]
-struct Told {
+struct Inner {
     hash: Xxh3,
     lines: VecDeque<String>,
     /// How much is printed as it comes: nothing (0), the lines (1), or every frame, too (2).
-    aloud: u8,
+    verbosity: u8,
 }
 
 impl Timeline {
-    pub(crate) fn new(aloud: u8) -> Self {
-        Self(Rc::new(RefCell::new(Told { aloud, ..Told::default() })))
+    pub(crate) fn new(verbosity: u8) -> Self {
+        Self(Rc::new(RefCell::new(Inner { verbosity, ..Inner::default() })))
     }
 
     /// Adds a line.
-    pub(crate) fn tell(&self, now: u64, event: impl fmt::Display) {
+    pub(crate) fn log(&self, now: u64, event: impl fmt::Display) {
         let line = format!("{now:>8} {event}");
-        let mut told = self.0.borrow_mut();
-        told.hash.update(line.as_bytes());
-        if told.aloud > 0 {
+        let mut inner = self.0.borrow_mut();
+        inner.hash.update(line.as_bytes());
+        if inner.verbosity > 0 {
             print(&line);
         }
-        if told.lines.len() == LINES_MAX {
-            told.lines.pop_front();
+        if inner.lines.len() == LINES_MAX {
+            inner.lines.pop_front();
         }
-        told.lines.push_back(line);
+        inner.lines.push_back(line);
     }
 
     /// Adds a frame that arrives to the fingerprint.
-    pub(super) fn frame(&self, now: u64, flight: &Flight) {
-        let mut told = self.0.borrow_mut();
-        told.hash.update(&now.to_le_bytes());
-        told.hash.update(&flight.from.0.to_le_bytes());
-        told.hash.update(&flight.to.0.to_le_bytes());
-        told.hash.update(&[flight.lane as u8]);
-        told.hash.update(flight.bytes());
-        if told.aloud > 1 {
-            print(&format!("{now:>8} {flight:?}"));
+    pub(super) fn record_frame(&self, now: u64, in_flight: &InFlightFrame) {
+        let mut inner = self.0.borrow_mut();
+        inner.hash.update(&now.to_le_bytes());
+        inner.hash.update(&in_flight.from.0.to_le_bytes());
+        inner.hash.update(&in_flight.to.0.to_le_bytes());
+        inner.hash.update(&[in_flight.lane as u8]);
+        inner.hash.update(in_flight.bytes());
+        if inner.verbosity > 1 {
+            print(&format!("{now:>8} {in_flight:?}"));
         }
     }
 
@@ -61,12 +61,12 @@ impl Timeline {
     }
 
     /// The last lines; none if they have been printed already.
-    pub(crate) fn end(&self) -> String {
-        let told = self.0.borrow();
-        if told.aloud > 0 {
+    pub(crate) fn tail(&self) -> String {
+        let inner = self.0.borrow();
+        if inner.verbosity > 0 {
             return String::new();
         }
-        told.lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
+        inner.lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
     }
 }
 

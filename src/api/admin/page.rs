@@ -9,10 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 
 /// The text of the form above the field.
-pub(super) const WRONG: &str = "This key isn't known here. Use one of `api.keys`.";
-pub(super) const TOO_MANY: &str = "Too many attempts. Wait a minute, and try again.";
-pub(super) const MAY_NOT_READ: &str = "This key lacks the right `read`, which the page needs.";
-pub(super) const OF_ANOTHER_PAGE: &str = "This request came from a page of another origin. Enter the key here. \
+pub(super) const INVALID_KEY: &str = "This key isn't known here. Use one of `api.keys`.";
+pub(super) const TOO_MANY_ATTEMPTS: &str = "Too many attempts. Wait a minute, and try again.";
+pub(super) const NO_READ_RIGHT: &str = "This key lacks the right `read`, which the page needs.";
+pub(super) const CROSS_ORIGIN: &str = "This request came from a page of another origin. Enter the key here. \
     If you see this again, let the proxy in front of this node pass on the Host header.";
 pub(super) const NO_KEYS: &str =
     "No key is configured, so the page stays closed: add one to `api.keys`.";
@@ -61,7 +61,7 @@ impl Document {
         Self { html, policy }
     }
 
-    fn answer(&self, status: StatusCode, html: String) -> Response {
+    fn response(&self, status: StatusCode, html: String) -> Response {
         let headers = [
             (header::CONTENT_TYPE, "text/html; charset=utf-8"),
             (header::CONTENT_SECURITY_POLICY, &self.policy),
@@ -76,14 +76,14 @@ impl Document {
 
 /// The page itself.
 pub(super) fn main() -> Response {
-    MAIN.answer(StatusCode::OK, MAIN.html.clone())
+    MAIN.response(StatusCode::OK, MAIN.html.clone())
 }
 
 /// The form for a key, with one of the texts above.
-pub(super) fn login(status: StatusCode, why: &str) -> Response {
+pub(super) fn login(status: StatusCode, message: &str) -> Response {
     // Refusals answer a form, whose address is one level below the page's.
-    let to = if status == StatusCode::OK { "admin/login" } else { "login" };
-    LOGIN.answer(status, LOGIN.html.replace("{TO}", to).replace("{WHY}", why))
+    let action = if status == StatusCode::OK { "admin/login" } else { "login" };
+    LOGIN.response(status, LOGIN.html.replace("{TO}", action).replace("{WHY}", message))
 }
 
 #[cfg(test)]
@@ -97,8 +97,8 @@ mod tests {
             let html = &document.html;
             assert!(!html.contains("/*S"), "a part is missing");
             // The only address in it is the name of a kind of element.
-            let addresses = html.matches("http").count();
-            assert_eq!(addresses, html.matches("http://www.w3.org/2000/svg").count());
+            let urls = html.matches("http").count();
+            assert_eq!(urls, html.matches("http://www.w3.org/2000/svg").count());
             assert!(!html.contains("innerHTML") && !html.contains(" style="));
         }
     }

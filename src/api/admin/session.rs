@@ -7,14 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac::{HMAC_SHA256, Key, sign, verify};
 
-use crate::config::{ApiKey, SecretText};
+use crate::config::{ApiKey, SecretString};
 
 /// How long a session lasts, in seconds: a working day.
 const SESSION_SECONDS: u64 = 12 * 3600;
 /// Makes the key for cookies another one than the secret's other uses.
-const PURPOSE: &[u8] = b"orbweb admin page";
+const KEY_CONTEXT: &[u8] = b"orbweb admin page";
 /// Ends the session in the browser. Cookies here name no path: theirs is the folder of the form's address.
-pub(super) const END: &str = "orbweb_admin=; Max-Age=0; HttpOnly; SameSite=Strict";
+pub(super) const CLEAR_COOKIE: &str = "orbweb_admin=; Max-Age=0; HttpOnly; SameSite=Strict";
 
 /// Signs cookies and checks them.
 #[derive(Clone)]
@@ -22,20 +22,20 @@ pub(in crate::api) struct AdminSessions(Arc<Key>);
 
 impl AdminSessions {
     /// Goes by the cluster's secret. A node without one is alone, and makes up its own.
-    pub(in crate::api) fn new(secret: Option<&SecretText>) -> Self {
-        let own: [u8; 32] = rand::random();
-        let secret = secret.map_or(own.as_slice(), |secret| secret.expose().as_bytes());
-        let derived = sign(&Key::new(HMAC_SHA256, secret), PURPOSE);
+    pub(in crate::api) fn new(secret: Option<&SecretString>) -> Self {
+        let random_secret: [u8; 32] = rand::random();
+        let secret = secret.map_or(random_secret.as_slice(), |secret| secret.expose().as_bytes());
+        let derived = sign(&Key::new(HMAC_SHA256, secret), KEY_CONTEXT);
         Self(Arc::new(Key::new(HMAC_SHA256, derived.as_ref())))
     }
 
-    /// The cookie for a new session, as a header. If `secured`, browsers send it only by TLS.
-    pub(super) fn begin(&self, key: &ApiKey, now: u64, secured: bool) -> String {
-        let ends = now + SESSION_SECONDS;
-        let proof = URL_SAFE_NO_PAD.encode(sign(&self.0, &claim(ends, key)));
-        let secure = if secured { "; Secure" } else { "" };
+    /// The cookie for a new session, as a header. If `uses_tls`, browsers send it only by TLS.
+    pub(super) fn create(&self, key: &ApiKey, now: u64, uses_tls: bool) -> String {
+        let expires_at = now + SESSION_SECONDS;
+        let signature = URL_SAFE_NO_PAD.encode(sign(&self.0, &signed_payload(expires_at, key)));
+        let secure = if uses_tls { "; Secure" } else { "" };
         format!(
-            "orbweb_admin={ends}.{proof}; Max-Age={SESSION_SECONDS}; HttpOnly; SameSite=Strict{secure}"
+            "orbweb_admin={expires_at}.{signature}; Max-Age={SESSION_SECONDS}; HttpOnly; SameSite=Strict{secure}"
         )
     }
 
@@ -48,17 +48,18 @@ impl AdminSessions {
     ) -> Option<&'a ApiKey> {
         let cookies = headers.get_all(header::COOKIE).iter().filter_map(|it| it.to_str().ok());
         let mut cookies = cookies.flat_map(|cookies| cookies.split(';'));
-        let (ends, proof) =
+        let (expires_at, signature) =
             cookies.find_map(|it| it.trim().strip_prefix("orbweb_admin="))?.split_once('.')?;
-        let ends: u64 = ends.parse().ok().filter(|ends| *ends > now)?;
-        let proof = URL_SAFE_NO_PAD.decode(proof).ok()?;
-        keys.iter().find(|key| verify(&self.0, &claim(ends, key), &proof).is_ok())
+        let expires_at: u64 = expires_at.parse().ok().filter(|expires_at| *expires_at > now)?;
+        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        keys.iter()
+            .find(|key| verify(&self.0, &signed_payload(expires_at, key), &signature).is_ok())
     }
 }
 
 /// The end and the key, which a cookie proves.
-fn claim(ends: u64, key: &ApiKey) -> Vec<u8> {
-    [ends.to_be_bytes().as_slice(), &key.hash].concat()
+fn signed_payload(expires_at: u64, key: &ApiKey) -> Vec<u8> {
+    [expires_at.to_be_bytes().as_slice(), &key.hash].concat()
 }
 
 #[cfg(test)]
@@ -67,8 +68,8 @@ mod tests {
     use crate::config::ApiKeys;
 
     fn keys(all: &[&str]) -> Vec<ApiKey> {
-        let texts: Vec<SecretText> = all.iter().map(|key| SecretText::new(key)).collect();
-        ApiKeys::from(texts).all()
+        let secrets: Vec<SecretString> = all.iter().map(|key| SecretString::new(key)).collect();
+        ApiKeys::from(secrets).all()
     }
 
     fn request(cookie: &str) -> HeaderMap {
@@ -78,31 +79,31 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_the_same_secret_and_keys_know_a_session_until_it_ends() {
-        let secret = SecretText::new("a secret of the cluster");
+    fn nodes_with_the_same_secret_and_keys_accept_a_session_until_it_expires() {
+        let secret = SecretString::new("a secret of the cluster");
         let (one, other) = (AdminSessions::new(Some(&secret)), AdminSessions::new(Some(&secret)));
         let all = keys(&["first-key-of-all", "second-key-of-it"]);
-        let cookie = one.begin(&all[1], 1000, true);
+        let cookie = one.create(&all[1], 1000, true);
         assert!(cookie.ends_with("; HttpOnly; SameSite=Strict; Secure"), "{cookie}");
         assert!(!cookie.contains("second-key-of-it"));
         let request = request(&cookie);
         assert!(other.find(&all, &request, 1001) == Some(&all[1]));
         assert!(other.find(&all, &request, 1000 + SESSION_SECONDS).is_none(), "it is over");
         assert!(other.find(&all[..1], &request, 1001).is_none(), "its key was removed");
-        let alone = AdminSessions::new(None);
-        assert!(alone.find(&all, &request, 1001).is_none(), "another secret");
+        let standalone = AdminSessions::new(None);
+        assert!(standalone.find(&all, &request, 1001).is_none(), "another secret");
     }
 
     #[test]
-    fn a_changed_cookie_opens_nothing() {
+    fn a_tampered_cookie_is_rejected() {
         let (sessions, all) = (AdminSessions::new(None), keys(&["first-key-of-all"]));
-        let cookie = sessions.begin(&all[0], 1000, false);
-        let later = cookie.replacen("44200.", "99999.", 1);
-        assert_ne!(cookie, later);
-        for wrong in
-            [later.as_str(), "orbweb_admin=", "orbweb_admin=99999.", "orbweb_admin=9.%", ""]
+        let cookie = sessions.create(&all[0], 1000, false);
+        let extended = cookie.replacen("44200.", "99999.", 1);
+        assert_ne!(cookie, extended);
+        for invalid in
+            [extended.as_str(), "orbweb_admin=", "orbweb_admin=99999.", "orbweb_admin=9.%", ""]
         {
-            assert!(sessions.find(&all, &request(wrong), 1001).is_none(), "{wrong}");
+            assert!(sessions.find(&all, &request(invalid), 1001).is_none(), "{invalid}");
         }
     }
 }

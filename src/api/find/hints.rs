@@ -5,39 +5,39 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use super::is_out;
-use crate::api::question::UserIncident;
-use crate::api::report::{Located, NodeReport};
+use super::is_unavailable;
+use crate::api::cluster_query::UserIncident;
+use crate::api::report::{KeyPlacement, NodeReport};
 use crate::config::Namespace;
 use crate::protocol::ids::NodeName;
 
 /// A client with more unread bytes reads slowly.
-const UNREAD_BYTES: u64 = 16 * 1024;
+const SLOW_BACKLOG_BYTES: u64 = 16 * 1024;
 /// Incidents of one user that are worth a hint.
 pub(super) const INCIDENTS_MAX: usize = 5;
 
 /// The parts of a connection's description that matter here.
 #[derive(Deserialize)]
-struct ShownConnection {
+struct ConnectionInfo {
     node: String,
     client: String,
     #[serde(default)]
     unread_bytes: u64,
-    state: ShownState,
+    state: ConnectionState,
 }
 
 #[derive(Deserialize)]
-struct ShownState {
+struct ConnectionState {
     channels: BTreeMap<String, IgnoredAny>,
 }
 
 /// Hints about the node that decides.
-pub(super) fn of_owner(located: &Located, nodes: &[NodeReport]) -> Vec<String> {
-    let Some(owner) = &located.owner else {
+pub(super) fn for_owner(placement: &KeyPlacement, nodes: &[NodeReport]) -> Vec<String> {
+    let Some(owner) = &placement.owner else {
         return vec!["No node decides for this name, because too few nodes are there.".to_owned()];
     };
     let owner = nodes.iter().find(|node| node.incarnation == owner.incarnation);
-    let owner = owner.filter(|node| is_out(node));
+    let owner = owner.filter(|node| is_unavailable(node));
     owner
         .map(|node| format!("{}, which decides for this name, doesn't serve now.", node.name))
         .into_iter()
@@ -45,16 +45,20 @@ pub(super) fn of_owner(located: &Located, nodes: &[NodeReport]) -> Vec<String> {
 }
 
 /// Hints about nodes that didn't answer.
-pub(super) fn of_missing(missing: &[String]) -> Option<String> {
+pub(super) fn for_missing_nodes(missing: &[String]) -> Option<String> {
     let names = missing.join(", ");
     (!missing.is_empty())
         .then(|| format!("Clients of {names} aren't counted, because it didn't answer."))
 }
 
 /// Hints about the connections of a user; `kept`: whether inboxes have a history.
-pub(super) fn of_user(user: &str, connections: &[Box<RawValue>], kept: bool) -> Vec<String> {
+pub(super) fn for_user(
+    user: &str,
+    connections: &[Box<RawValue>],
+    has_history: bool,
+) -> Vec<String> {
     if connections.is_empty() {
-        return vec![match kept {
+        return vec![match has_history {
             true => {
                 format!("{user} isn't connected. Messages wait in the inbox until they expire.")
             }
@@ -64,15 +68,15 @@ pub(super) fn of_user(user: &str, connections: &[Box<RawValue>], kept: bool) -> 
         }];
     }
     let connections = connections.iter().filter_map(|it| serde_json::from_str(it.get()).ok());
-    let connections: Vec<ShownConnection> = connections.collect();
+    let connections: Vec<ConnectionInfo> = connections.collect();
     let mut channels = connections.iter().flat_map(|it| it.state.channels.keys());
     // The inbox is among them.
     let only_inbox = channels.all(|channel| channel.starts_with('#'));
     let only_inbox = only_inbox.then(|| {
         format!("{user} is subscribed to no channel, so only messages to the inbox arrive.")
     });
-    let slow = connections.iter().filter(|it| it.unread_bytes > UNREAD_BYTES);
-    let slow = slow.map(|ShownConnection { node, client, unread_bytes, .. }| {
+    let slow = connections.iter().filter(|it| it.unread_bytes > SLOW_BACKLOG_BYTES);
+    let slow = slow.map(|ConnectionInfo { node, client, unread_bytes, .. }| {
         let kib = unread_bytes / 1024;
         format!("The client {client} on {node} reads slowly: {kib} KiB wait for it.")
     });
@@ -80,7 +84,7 @@ pub(super) fn of_user(user: &str, connections: &[Box<RawValue>], kept: bool) -> 
 }
 
 /// Hints about a channel with this many subscribers.
-pub(super) fn of_channel(clients: u64, options: &Namespace) -> Vec<String> {
+pub(super) fn for_channel(clients: u64, options: &Namespace) -> Vec<String> {
     let mut hints = Vec::new();
     if clients == 0 {
         hints.push("Nobody is subscribed to the channel.".to_owned());
@@ -104,7 +108,7 @@ pub(super) fn of_channel(clients: u64, options: &Namespace) -> Vec<String> {
 }
 
 /// A refusal, or the end of a connection, with the node where it happened.
-pub(super) fn of_incident((node, incident): &(NodeName, UserIncident)) -> String {
+pub(super) fn for_incident((node, incident): &(NodeName, UserIncident)) -> String {
     let UserIncident { ms_ago, times, text } = incident;
     let ago = match ms_ago / 1000 {
         seconds @ 0..120 => format!("{seconds} s"),
@@ -130,38 +134,38 @@ mod tests {
     }
 
     #[test]
-    fn a_user_who_is_away_or_reads_slowly_is_explained() {
-        assert!(of_user("alice", &[connection(10, "chat:a")], true).is_empty());
-        assert!(of_user("alice", &[connection(10, "#alice")], true)[0].contains("no channel"));
+    fn an_offline_or_slow_user_gets_a_hint() {
+        assert!(for_user("alice", &[connection(10, "chat:a")], true).is_empty());
+        assert!(for_user("alice", &[connection(10, "#alice")], true)[0].contains("no channel"));
         let slow = [connection(10, "#alice"), connection(100 << 10, "chat:a")];
-        let slow = of_user("alice", &slow, true);
+        let slow = for_user("alice", &slow, true);
         assert_eq!(slow, ["The client c on n2 reads slowly: 100 KiB wait for it."]);
-        assert!(of_user("alice", &[], true)[0].contains("wait in the inbox"));
-        assert!(of_user("alice", &[], false)[0].contains("are lost"));
+        assert!(for_user("alice", &[], true)[0].contains("wait in the inbox"));
+        assert!(for_user("alice", &[], false)[0].contains("are lost"));
     }
 
     #[test]
-    fn a_channel_is_explained_by_its_subscribers_and_options() {
+    fn channel_hints_depend_on_subscribers_and_options() {
         let mut options = Namespace { allow_subscribe: true, ..Namespace::default() };
-        assert!(of_channel(0, &options)[0].contains("Nobody"));
-        assert!(of_channel(1, &options)[0].contains("keeps no history"));
+        assert!(for_channel(0, &options)[0].contains("Nobody"));
+        assert!(for_channel(1, &options)[0].contains("keeps no history"));
         (options.history_size, options.history_ttl) = (5, std::time::Duration::from_secs(9));
-        assert!(of_channel(1, &options)[0].contains("`recovery`"));
+        assert!(for_channel(1, &options)[0].contains("`recovery`"));
         options.recovery = true;
-        assert!(of_channel(1, &options).is_empty());
+        assert!(for_channel(1, &options).is_empty());
     }
 
     #[test]
     fn an_incident_is_a_sentence_with_its_node_and_time() {
         let node: NodeName = "n2".parse().expect("a name");
-        let said = |ms_ago, times| {
+        let hint = |ms_ago, times| {
             let text = "closed a connection of alice with code 3008: slow".to_owned();
-            of_incident(&(node.clone(), UserIncident { ms_ago, times, text }))
+            for_incident(&(node.clone(), UserIncident { ms_ago, times, text }))
         };
         assert_eq!(
-            said(5_400, 1),
+            hint(5_400, 1),
             "5 s ago, n2 closed a connection of alice with code 3008: slow."
         );
-        assert!(said(600_000, 3).starts_with("10 min ago") && said(0, 3).ends_with("3 times."));
+        assert!(hint(600_000, 3).starts_with("10 min ago") && hint(0, 3).ends_with("3 times."));
     }
 }

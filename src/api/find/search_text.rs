@@ -3,18 +3,18 @@
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 
-use crate::delivery::pattern::escaped;
+use crate::delivery::pattern::escape;
 use crate::protocol::channel::CHANNEL_BYTES_MAX;
 
 /// Letters by which nodes choose names, so that the pattern doesn't get too long.
-const LETTERS_MAX: usize = 12;
+const PATTERN_CHARS_MAX: usize = 12;
 /// A mark behind a letter, or none.
-const MARK: &str = "{,[\u{300}-\u{36f}]}";
+const COMBINING_MARK: &str = "{,[\u{300}-\u{36f}]}";
 
 /// A part of a name.
 pub(super) struct SearchText {
     /// The text without capitals and accents; `None` if it is a pattern.
-    plain: Option<String>,
+    folded: Option<String>,
     /// Nodes compare names with this. It also fits some that don't have the text.
     pub(super) pattern: String,
 }
@@ -24,30 +24,30 @@ impl SearchText {
     pub(super) fn new(text: &str) -> Option<Self> {
         if text.contains(['*', '?', '[', '{', '\\']) {
             let pattern = format!("*{text}*");
-            return (pattern.len() <= CHANNEL_BYTES_MAX).then_some(Self { plain: None, pattern });
+            return (pattern.len() <= CHANNEL_BYTES_MAX).then_some(Self { folded: None, pattern });
         }
-        let plain = plain(text);
-        let letters = plain.chars().take(LETTERS_MAX).map(|letter| match letter {
-            'a'..='z' => format!("[{letter}{}À-ỿ]{MARK}", letter.to_ascii_uppercase()),
-            _ if letter.is_alphabetic() => format!("?{MARK}"),
+        let folded = fold(text);
+        let letters = folded.chars().take(PATTERN_CHARS_MAX).map(|letter| match letter {
+            'a'..='z' => format!("[{letter}{}À-ỿ]{COMBINING_MARK}", letter.to_ascii_uppercase()),
+            _ if letter.is_alphabetic() => format!("?{COMBINING_MARK}"),
             // Inboxes have it in another form.
             ',' => "*".to_owned(),
-            _ => escaped(letter.encode_utf8(&mut [0; 4])),
+            _ => escape(letter.encode_utf8(&mut [0; 4])),
         });
         let pattern = format!("*{}*", letters.collect::<String>());
-        Some(Self { plain: Some(plain), pattern })
+        Some(Self { folded: Some(folded), pattern })
     }
 
     /// Whether a name has the text in it.
-    pub(super) fn is_in(&self, name: &str) -> bool {
-        self.plain.as_ref().is_none_or(|wanted| plain(name).contains(wanted))
+    pub(super) fn matches(&self, name: &str) -> bool {
+        self.folded.as_ref().is_none_or(|needle| fold(name).contains(needle))
     }
 }
 
 /// A text in small letters without accents.
-fn plain(text: &str) -> String {
-    let small = text.nfd().flat_map(char::to_lowercase);
-    small.filter(|letter| !is_combining_mark(*letter)).collect()
+fn fold(text: &str) -> String {
+    let lowercase = text.nfd().flat_map(char::to_lowercase);
+    lowercase.filter(|letter| !is_combining_mark(*letter)).collect()
 }
 
 #[cfg(test)]
@@ -56,11 +56,11 @@ mod tests {
     use crate::delivery::pattern::Pattern;
 
     #[test]
-    fn names_are_found_without_capitals_and_accents() {
+    fn search_ignores_case_and_accents() {
         let finds = |text: &str, name: &str| {
-            let wanted = SearchText::new(text).expect(text);
-            let pattern = Pattern::parse(&wanted.pattern).expect(&wanted.pattern);
-            pattern.fits(name) && wanted.is_in(name)
+            let search = SearchText::new(text).expect(text);
+            let pattern = Pattern::parse(&search.pattern).expect(&search.pattern);
+            pattern.matches(name) && search.matches(name)
         };
         for (text, name) in [
             ("alice", "Alice Zoë"),

@@ -2,8 +2,11 @@
 use super::*;
 use crate::protocol::channel::Channel;
 use crate::protocol::payload::Payload;
-use crate::protocol::peer::{Act, Found, FoundChannel, Order, Selection, Subscription};
-use crate::protocol::user::{Revoked, UserChange};
+use crate::protocol::peer::{
+    ChannelSummary, ConnectionAction, ConnectionSelector, ControlCommand, ControlResult,
+    Subscription,
+};
+use crate::protocol::user::{TokenRevocation, UserChange};
 
 const CLIENT: &str = "000000000000000000000000000000ab";
 /// The same, as PostgreSQL gives it back.
@@ -11,44 +14,51 @@ const UUID: &str = "00000000-0000-0000-0000-0000000000ab";
 const NODE: Incarnation = Incarnation(7);
 
 /// The scripted node's answer to an order: it has one connection of each user.
-pub(super) fn ordered(order: &Order) -> Reply {
+pub(super) fn control_reply(command: &ControlCommand) -> Reply {
     let channel = || Channel::parse("chat:a").expect("a name");
-    let (found, silent) = match order {
+    let (found, unresponsive) = match command {
         // A node with connections of this user doesn't answer.
-        Order::Connections { user, .. } if user.as_str() == "#unheard" => {
+        ControlCommand::Connections { user, .. } if user.as_str() == "#unheard" => {
             return Reply::Failed(ErrorCode::Internal);
         }
-        Order::Connections { of: Selection { client: Some(ClientId(1)), .. }, .. } => {
-            (Found::Connections(vec![]), vec![])
-        }
+        ControlCommand::Connections {
+            selector: ConnectionSelector { client: Some(ClientId(1)), .. },
+            ..
+        } => (ControlResult::Connections(vec![]), vec![]),
         // There are very many clients without a user.
-        Order::Connections { user, act: Act::Count, .. } if user.is_of_anonymous() => {
-            (Found::Connections(vec![Bytes::new(); 1_001]), vec![])
+        ControlCommand::Connections { user, action: ConnectionAction::Count, .. }
+            if user.is_anonymous() =>
+        {
+            (ControlResult::Connections(vec![Bytes::new(); 1_001]), vec![])
         }
-        Order::Connections { act: Act::Describe, .. } => {
+        ControlCommand::Connections { action: ConnectionAction::Describe, .. } => {
             let token = json!({"uid": "t-1", "issued_at": 5});
             let state = json!({"channels": {"chat:a": {}, "#u": {}}, "connection_token": token});
             let connection = json!({"client": CLIENT, "node": "n1", "state": state});
-            (Found::Connections(vec![connection.to_string().into()]), vec![])
+            (ControlResult::Connections(vec![connection.to_string().into()]), vec![])
         }
-        Order::Connections { .. } => (Found::Connections(vec![Bytes::new()]), vec![]),
-        Order::Channels { pattern } if &**pattern == "many*" => (Found::Channels(None), vec![]),
-        Order::Channels { .. } => {
-            let found = FoundChannel { channel: channel(), clients: 3 };
-            (Found::Channels(Some(vec![found])), vec!["n2".to_owned()])
+        ControlCommand::Connections { .. } => {
+            (ControlResult::Connections(vec![Bytes::new()]), vec![])
         }
-        Order::Count => (Found::Count { users: 2, subscriptions: 5 }, vec![]),
+        ControlCommand::Channels { pattern } if &**pattern == "many*" => {
+            (ControlResult::Channels(None), vec![])
+        }
+        ControlCommand::Channels { .. } => {
+            let found = ChannelSummary { channel: channel(), clients: 3 };
+            (ControlResult::Channels(Some(vec![found])), vec!["n2".to_owned()])
+        }
+        ControlCommand::Count => (ControlResult::Count { users: 2, subscriptions: 5 }, vec![]),
     };
-    Reply::Ordered { found: vec![(NODE, found)], silent }
+    Reply::Control { results: vec![(NODE, found)], unresponsive }
 }
 
 /// The order that the API gave last, and the connections that it is for.
-fn order(node: &Node) -> (Selection, Act) {
-    match node.asked().pop() {
-        Some((inbox, Ask::Order(order))) => match &*order {
-            Order::Connections { user, of, act } => {
+fn last_command(node: &Node) -> (ConnectionSelector, ConnectionAction) {
+    match node.take_requests().pop() {
+        Some((inbox, RequestKind::Control(command))) => match &*command {
+            ControlCommand::Connections { user, selector: selection, action } => {
                 assert_eq!((inbox.as_str(), user.as_str()), ("#u", "#u"));
-                (of.clone(), act.clone())
+                (selection.clone(), action.clone())
             }
             other => panic!("not for connections: {other:?}"),
         },
@@ -56,45 +66,58 @@ fn order(node: &Node) -> (Selection, Act) {
     }
 }
 
-fn close(code: u16, reason: &str) -> Act {
-    Act::Close { code, reason: reason.into() }
+fn close(code: u16, reason: &str) -> ConnectionAction {
+    ConnectionAction::Close { code, reason: reason.into() }
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_become_orders_for_the_connections_that_they_name() {
+async fn calls_become_control_commands_for_the_selected_connections() {
     let node = node();
     let client: ClientId = CLIENT.parse().expect("an id");
-    let all = Selection::default;
-    let one = || Selection { client: Some(client), ..all() };
-    let session = Selection { session: Some(client), ..all() };
-    let others = Selection { except: vec![client], ..all() };
-    let own = json!({"code": 4001, "reason": "bye"});
-    for (method, fields, of, act) in [
+    let all = ConnectionSelector::default;
+    let one = || ConnectionSelector { client: Some(client), ..all() };
+    let session = ConnectionSelector { session: Some(client), ..all() };
+    let others = ConnectionSelector { except: vec![client], ..all() };
+    let close_reason = json!({"code": 4001, "reason": "bye"});
+    for (method, fields, selection, action) in [
         ("disconnect", json!({}), all(), close(3503, "force disconnect")),
-        ("disconnect", json!({"client": CLIENT, "disconnect": own}), one(), close(4001, "bye")),
+        (
+            "disconnect",
+            json!({"client": CLIENT, "disconnect": close_reason}),
+            one(),
+            close(4001, "bye"),
+        ),
         ("disconnect", json!({"client": UUID}), one(), close(3503, "force disconnect")),
         ("disconnect", json!({"whitelist": [CLIENT]}), others, close(3503, "force disconnect")),
         ("refresh", json!({"expired": true}), all(), close(3005, "connection expired")),
-        ("refresh", json!({"session": CLIENT, "expire_at": 9}), session, Act::Refresh(Some(9))),
+        (
+            "refresh",
+            json!({"session": CLIENT, "expire_at": 9}),
+            session,
+            ConnectionAction::Refresh(Some(9)),
+        ),
         (
             "refresh",
             json!({"info": {"a": 1}}),
             all(),
-            Act::Renew { expires: None, info: r#"{"a":1}"#.into() },
+            ConnectionAction::Renew { expires: None, info: r#"{"a":1}"#.into() },
         ),
     ] {
         let mut call = fields;
         call["user"] = json!("u");
         let reply = node.call(method, call).await;
         assert_eq!(reply, json!({"result": {"connections": 1}}), "{method}");
-        assert_eq!(order(&node), (of, act));
+        assert_eq!(last_command(&node), (selection, action));
     }
     let plain = || Channel::parse("plain").expect("a name");
     let call = json!({"user": "u", "channel": "plain", "client": CLIENT});
     assert_eq!(node.call("unsubscribe", call.clone()).await, json!({"result": {}}));
-    assert_eq!(order(&node), (one(), Act::Unsubscribe(plain())));
+    assert_eq!(last_command(&node), (one(), ConnectionAction::Unsubscribe(plain())));
     node.call("subscribe", call).await;
-    assert_eq!(order(&node), (one(), Act::Subscribe(Subscription::plain(plain()).into())));
+    assert_eq!(
+        last_command(&node),
+        (one(), ConnectionAction::Subscribe(Subscription::new(plain()).into()))
+    );
     let call = json!({
         "user": "u", "channel": "plain", "client": CLIENT, "info": {"a": 1}, "b64data": "WzFd",
         "expire_at": 99, "override": {"presence": {"value": false}, "force_recovery": {"value": true}},
@@ -106,23 +129,30 @@ async fn calls_become_orders_for_the_connections_that_they_name() {
         expires: Some(99),
         hidden: true,
         recovery: Some(true),
-        ..Subscription::plain(plain())
+        ..Subscription::new(plain())
     };
-    assert_eq!(order(&node), (one(), Act::Subscribe(subscription.into())));
+    assert_eq!(last_command(&node), (one(), ConnectionAction::Subscribe(subscription.into())));
     let call = json!({"user": "u", "channel": "plain", "client": CLIENT, "b64data": "CAH/"});
     node.call("subscribe", call).await;
-    let data = Payload::Bytes(b"\x08\x01\xff").carried().expect("any bytes");
-    let subscription = Subscription { data, ..Subscription::plain(plain()) };
-    assert_eq!(order(&node), (one(), Act::Subscribe(subscription.into())));
+    let data = Payload::Bytes(b"\x08\x01\xff").to_internal().expect("any bytes");
+    let subscription = Subscription { data, ..Subscription::new(plain()) };
+    assert_eq!(last_command(&node), (one(), ConnectionAction::Subscribe(subscription.into())));
     // Only the connections of now: what a user's record names has no end.
     let call = json!({"user": "u", "channel": "plain", "expire_at": 99});
     assert_eq!(node.call("subscribe", call).await, json!({"result": {}}));
-    let asked = node.asked();
-    let [(_, Ask::Order(order))] = &asked[..] else { panic!("asked for {asked:?}") };
-    let Order::Connections { of, act: Act::Subscribe(subscription), .. } = &**order else {
-        panic!("{order:?}")
+    let requests = node.take_requests();
+    let [(_, RequestKind::Control(command))] = &requests[..] else {
+        panic!("asked for {requests:?}")
     };
-    assert_eq!((of, subscription.expires), (&all(), Some(99)));
+    let ControlCommand::Connections {
+        selector: selection,
+        action: ConnectionAction::Subscribe(subscription),
+        ..
+    } = &**command
+    else {
+        panic!("{command:?}")
+    };
+    assert_eq!((selection, subscription.expires), (&all(), Some(99)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,47 +168,52 @@ async fn an_empty_user_id_stands_for_anonymous_clients() {
         call["user"] = json!("");
         let reply = node.call(method, call).await;
         assert!(reply["result"].is_object(), "{method}: {reply}");
-        let asked = node.asked();
-        let [(_, Ask::Order(order))] = &asked[..] else { panic!("{method} asked for {asked:?}") };
-        let Order::Connections { user, .. } = &**order else { panic!("{order:?}") };
-        assert!(user.is_of_anonymous());
+        let requests = node.take_requests();
+        let [(_, RequestKind::Control(command))] = &requests[..] else {
+            panic!("{method} asked for {requests:?}")
+        };
+        let ControlCommand::Connections { user, .. } = &**command else { panic!("{command:?}") };
+        assert!(user.is_anonymous());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn revoked_tokens_are_a_change_of_the_record_of_their_user() {
+async fn a_revocation_is_a_change_to_the_user_record() {
     let node = node();
-    let now = time::wall().as_secs();
-    for (method, fields, wanted, least_s) in [
-        ("revoke_token", json!({"uid": "t"}), Revoked::Token("t".into()), 29 * 24 * 3600),
+    let now = time::wall_time().as_secs();
+    for (method, fields, expected, min_ttl_s) in [
+        ("revoke_token", json!({"uid": "t"}), TokenRevocation::Token("t".into()), 29 * 24 * 3600),
         (
             "revoke_token",
             json!({"client": CLIENT, "expire_at": now + 60}),
-            Revoked::Token("t-1".into()),
+            TokenRevocation::Token("t-1".into()),
             60,
         ),
         (
             "invalidate_user_tokens",
             json!({"issued_before": 77, "expire_at": now + 60}),
-            Revoked::MadeBefore(77),
+            TokenRevocation::IssuedBefore(77),
             60,
         ),
     ] {
         let mut call = fields;
         call["user"] = json!("u");
         assert_eq!(node.call(method, call).await, json!({"result": {"copies": 2}}));
-        let change = node.asked().into_iter().find_map(|(inbox, ask)| match ask {
-            Ask::Operation(peer::Body::User(change)) if inbox == "#u" => Some(change),
+        let change = node.take_requests().into_iter().find_map(|(inbox, kind)| match kind {
+            RequestKind::Operation(peer::OperationBody::User(change)) if inbox == "#u" => {
+                Some(change)
+            }
             _ => None,
         });
-        let (revoked, ttl_ms) = change.as_ref().and_then(Revoked::of).expect("a revocation");
-        assert_eq!(revoked, wanted);
-        assert!((least_s..=least_s + 25 * 3600).contains(&(ttl_ms / 1000)), "{ttl_ms}");
+        let (revoked, ttl_ms) =
+            change.as_ref().and_then(TokenRevocation::from_change).expect("a revocation");
+        assert_eq!(revoked, expected);
+        assert!((min_ttl_s..=min_ttl_s + 25 * 3600).contains(&(ttl_ms / 1000)), "{ttl_ms}");
     }
     node.call("invalidate_user_tokens", json!({"user": "u"})).await;
-    let all = node.asked().into_iter().any(|(_, ask)| match ask {
-        Ask::Operation(peer::Body::User(change @ UserChange::Set { .. })) => {
-            matches!(Revoked::of(&change), Some((Revoked::MadeBefore(time), _)) if time > now)
+    let all = node.take_requests().into_iter().any(|(_, kind)| match kind {
+        RequestKind::Operation(peer::OperationBody::User(change @ UserChange::Set { .. })) => {
+            matches!(TokenRevocation::from_change(&change), Some((TokenRevocation::IssuedBefore(time), _)) if time > now)
         }
         _ => false,
     });
@@ -186,7 +221,7 @@ async fn revoked_tokens_are_a_change_of_the_record_of_their_user() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_channels_and_users_are_told_from_all_nodes() {
+async fn connections_channels_and_users_are_collected_from_all_nodes() {
     let node = node();
     let connections = node.call("connections", json!({"user": "u"})).await;
     let one = &connections["result"]["connections"][CLIENT];
@@ -207,7 +242,7 @@ async fn connections_channels_and_users_are_told_from_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_is_in_the_inbox_was_sent_whoever_can_count_its_readers() {
+async fn send_succeeds_even_if_the_connections_cannot_be_counted() {
     let node = node();
     let sent = node.call("send", json!({"users": ["unheard"], "data": 1})).await;
     let sent = &sent["result"]["users"]["unheard"];
@@ -215,9 +250,9 @@ async fn a_message_that_is_in_the_inbox_was_sent_whoever_can_count_its_readers()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_names_no_connection_or_token_is_refused() {
+async fn calls_with_invalid_parameters_are_refused() {
     let node = node();
-    for (method, call, code, word) in [
+    for (method, call, code, expected) in [
         ("disconnect", json!({}), 107, "missing field `user`"),
         ("disconnect", json!({"user": "u", "disconnect": {"code": 1000}}), 107, "3000 to 4999"),
         ("disconnect", json!({"user": "u", "disconnect": {"reason": "r"}}), 107, "disconnect.code"),
@@ -237,7 +272,7 @@ async fn what_names_no_connection_or_token_is_refused() {
         ("invalidate_user_tokens", json!({"user": "u", "channel": "c"}), 107, "`channel`"),
         (
             "invalidate_user_tokens",
-            json!({"user": "u", "issued_before": time::wall().as_millis() as u64}),
+            json!({"user": "u", "issued_before": time::wall_time().as_millis() as u64}),
             107,
             "in seconds",
         ),
@@ -248,16 +283,22 @@ async fn what_names_no_connection_or_token_is_refused() {
         ("online", json!({"users": vec!["u"; USERS_MAX + 1]}), 106, "1001 users"),
         ("send", json!({"users": ["u"]}), 107, "missing field `data`"),
     ] {
-        let (got, message) = node.refused(method, call).await;
-        assert!(got == code && message.contains(word), "{got} {message}; wanted {code} {word}");
+        let (actual, message) = node.call_err(method, call).await;
+        assert!(
+            actual == code && message.contains(expected),
+            "{actual} {message}; wanted {code} {expected}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn very_many_clients_without_a_user_are_not_listed() {
+async fn too_many_anonymous_clients_are_not_listed() {
     let node = node();
     for method in ["connections", "user_channels"] {
-        let (code, why) = node.refused(method, json!({"user": ""})).await;
-        assert!(code == 106 && why.contains("1001 clients have no user"), "{method}: {code} {why}");
+        let (code, expected) = node.call_err(method, json!({"user": ""})).await;
+        assert!(
+            code == 106 && expected.contains("1001 clients have no user"),
+            "{method}: {code} {expected}"
+        );
     }
 }

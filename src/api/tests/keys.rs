@@ -1,6 +1,6 @@
 //! Keys with a name and rights.
 use super::*;
-use crate::config::{ApiKeys, setting::Raw, setting::Setting as _};
+use crate::config::{ApiKeys, value::Raw, value::SettingValue as _};
 
 const READER: &str = "reader-0123456789";
 /// The SHA-256 of [`READER`], as `sha256sum` prints it.
@@ -25,17 +25,17 @@ impl Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_opens_what_its_rights_name() {
+async fn a_key_allows_only_the_methods_of_its_rights() {
     let node = node_with_rights();
     let publication = || json!({"channel": "plain", "data": 1});
     let allowed = node.post_as(READER, "/api/user_status", json!({"user": ""})).await;
     assert_eq!(allowed.1["error"]["code"], 107, "the call was read");
     let (status, reply) = node.post_as(READER, "/api/publish", publication()).await;
     assert_eq!((status, &reply["error"]["code"]), (StatusCode::OK, &json!(103)));
-    let said =
+    let expected =
         "permission denied: the key `dashboard` lacks the right `publish`, which `publish` needs";
-    assert_eq!(reply["error"]["message"], said);
-    assert!(node.asked().is_empty());
+    assert_eq!(reply["error"]["message"], expected);
+    assert!(node.take_requests().is_empty());
     assert_eq!(node.post_as(SHOP, "/api/publish", publication()).await.1, json!({"result": {}}));
     for hash_or_old in [READER_HASH, KEY] {
         let (status, _) = node.post_as(hash_or_old, "/api/publish", publication()).await;
@@ -44,7 +44,7 @@ async fn a_key_opens_what_its_rights_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rights_hold_in_every_form_of_a_call() {
+async fn rights_are_enforced_for_every_form_of_call() {
     let node = node_with_rights();
     let commands =
         json!({"commands": [{"publish": {"channel": "plain", "data": 1}}, {"drain": {}}]});
@@ -53,7 +53,7 @@ async fn rights_hold_in_every_form_of_a_call() {
     assert_eq!(reply["replies"][1]["error"]["code"], 103);
     let command = json!({"method": "disconnect", "params": {"user": "bob"}});
     assert_eq!(node.post_as(SHOP, "/api", command).await.1["error"]["code"], 103);
-    for long in ["history", "presence"] {
+    for method in ["history", "presence"] {
         let call = json!({"channel": "chat:x"});
         let mut publisher = config();
         publisher.api.keys = ApiKeys::read(Raw::Text(&format!(
@@ -61,8 +61,8 @@ async fn rights_hold_in_every_form_of_a_call() {
         )))
         .expect("a sound key");
         let node = node_with(&publisher, Vec::new());
-        let (_, reply) = node.post_as(SHOP, &format!("/api/{long}"), call).await;
-        assert_eq!(reply["error"]["code"], 103, "{long}");
+        let (_, reply) = node.post_as(SHOP, &format!("/api/{method}"), call).await;
+        assert_eq!(reply["error"]["code"], 103, "{method}");
     }
 }
 

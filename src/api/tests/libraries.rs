@@ -1,7 +1,7 @@
 //! Requests in the form in which libraries of backends send them, and the answers that these libraries need.
 use super::*;
 use crate::protocol::payload::NESTING_MAX;
-use crate::protocol::peer::Order;
+use crate::protocol::peer::ControlCommand;
 
 /// A request in the words of a library, and the answer that it must get.
 struct Golden {
@@ -9,86 +9,86 @@ struct Golden {
     path: &'static str,
     key: (&'static str, &'static str),
     body: &'static str,
-    answer: &'static str,
+    response: &'static str,
 }
 
-const OWN_HEADER: (&str, &str) = ("x-api-key", KEY);
+const API_KEY_HEADER: (&str, &str) = ("x-api-key", KEY);
 const AUTHORIZATION: (&str, &str) = ("authorization", "apikey 0123456789abcdef");
-const PLACED: &str =
+const PUBLISHED: &str =
     r#"{"result":{"offset":8,"epoch":"3.5.00000000000000000000000000000007","copies":2}}"#;
-const HELD: &str = r#"{"result":{"copies":2}}"#;
+const CHANGED: &str = r#"{"result":{"copies":2}}"#;
 const STATS: &str = r#"{"result":{"num_clients":3,"num_users":2}}"#;
 
 const GOLDEN: [Golden; 17] = [
     Golden {
         library: "phpcent 6 subscribes",
         path: "/api/subscribe",
-        key: OWN_HEADER,
+        key: API_KEY_HEADER,
         body: r#"{"channel":"chat:a","user":"alice","client":""}"#,
-        answer: HELD,
+        response: CHANGED,
     },
     Golden {
         library: "phpcent 6 unsubscribes",
         path: "/api/unsubscribe",
-        key: OWN_HEADER,
+        key: API_KEY_HEADER,
         body: r#"{"channel":"chat:a","user":"alice","client":""}"#,
-        answer: HELD,
+        response: CHANGED,
     },
     Golden {
         library: "phpcent 6 publishes an empty array",
         path: "/api/publish",
-        key: OWN_HEADER,
+        key: API_KEY_HEADER,
         body: r#"{"channel":"plain","data":[],"skip_history":false}"#,
-        answer: r#"{"result":{}}"#,
+        response: r#"{"result":{}}"#,
     },
     Golden {
         library: "a PHP script encodes all that it knows",
         path: "/api/publish",
-        key: OWN_HEADER,
+        key: API_KEY_HEADER,
         body: r#"{"channel":"chat:a","data":{"t":1},"tags":[],"idempotency_key":"","b64data":"","delta":false,"version":0,"version_epoch":""}"#,
-        answer: PLACED,
+        response: PUBLISHED,
     },
     Golden {
         library: "phpcent 6 reads a history",
         path: "/api/history",
-        key: OWN_HEADER,
+        key: API_KEY_HEADER,
         body: r#"{"channel":"chat:a","limit":0,"reverse":false}"#,
-        answer: r#"{"result":{"publications":[],"offset":8,"epoch":"3.5.00000000000000000000000000000007"}}"#,
+        response: r#"{"result":{"publications":[],"offset":8,"epoch":"3.5.00000000000000000000000000000007"}}"#,
     },
     Golden {
         library: "phpcent 5 publishes",
         path: "/api",
         key: AUTHORIZATION,
         body: r#"{"method":"publish","params":{"channel":"chat:a","data":{"t":1},"skip_history":false}}"#,
-        answer: PLACED,
+        response: PUBLISHED,
     },
     Golden {
         library: "phpcent 5 gives a method without fields an array",
         path: "/api",
         key: AUTHORIZATION,
         body: r#"{"method":"info","params":[]}"#,
-        answer: r#"{"result":{"nodes":[{"uid":"00000000000000000000000000000007","name":"n1","version":"0.1.0","num_clients":4,"num_users":2,"num_subs":5,"uptime":60}]}}"#,
+        response: r#"{"result":{"nodes":[{"uid":"00000000000000000000000000000007","name":"n1","version":"0.1.0","num_clients":4,"num_users":2,"num_subs":5,"uptime":60}]}}"#,
     },
     Golden {
         library: "gocent 3 publishes",
         path: "/api",
         key: AUTHORIZATION,
         body: "{\"method\":\"publish\",\"params\":{\"channel\":\"chat:a\",\"data\":{\"t\":1}}}\n",
-        answer: PLACED,
+        response: PUBLISHED,
     },
     Golden {
         library: "gocent 3 subscribes with options of Centrifugo 3, which later ones ignore",
         path: "/api",
         key: AUTHORIZATION,
         body: "{\"method\":\"subscribe\",\"params\":{\"channel\":\"chat:a\",\"user\":\"alice\",\"presence\":true,\"recover\":true}}\n",
-        answer: HELD,
+        response: CHANGED,
     },
     Golden {
         library: "gocent 3 sends a pipe",
         path: "/api",
         key: AUTHORIZATION,
         body: "{\"method\":\"presence_stats\",\"params\":{\"channel\":\"chat:a\"}}\n{\"method\":\"disconnect\",\"params\":{\"user\":\"a\",\"Disconnect\":null,\"ClientWhitelist\":null}}\n{\"method\":\"publish\",\"params\":{\"channel\":\"nope:a\",\"data\":1}}\n",
-        answer: concat!(
+        response: concat!(
             r#"{"result":{"num_clients":3,"num_users":2}}"#,
             "\n",
             r#"{"result":{"connections":1}}"#,
@@ -101,21 +101,21 @@ const GOLDEN: [Golden; 17] = [
         path: "/api",
         key: AUTHORIZATION,
         body: r#"{"method": "subscribe", "params": {"user": "alice", "channel": "chat:a"}}"#,
-        answer: HELD,
+        response: CHANGED,
     },
     Golden {
         library: "cent 5 sends a batch",
         path: "/api/batch",
-        key: OWN_HEADER,
+        key: API_KEY_HEADER,
         body: r#"{"commands": [{"publish": {"channel": "plain", "data": null}}], "parallel": false}"#,
-        answer: r#"{"replies":[{"publish":{}}]}"#,
+        response: r#"{"replies":[{"publish":{}}]}"#,
     },
     Golden {
         library: "cent.js 6 sends a pipeline",
         path: "/api",
-        key: OWN_HEADER,
+        key: API_KEY_HEADER,
         body: "{\"method\":\"presence_stats\",\"params\":{\"channel\":\"chat:a\"}}\n{\"method\":\"presence_stats\",\"params\":{\"channel\":\"chat:a\"}}",
-        answer: concat!(
+        response: concat!(
             r#"{"result":{"num_clients":3,"num_users":2}}"#,
             "\n",
             r#"{"result":{"num_clients":3,"num_users":2}}"#,
@@ -126,28 +126,28 @@ const GOLDEN: [Golden; 17] = [
         path: "/api",
         key: AUTHORIZATION,
         body: r#"{"method":"publish","params":{"channel":"chat:a","data":"hello"}}"#,
-        answer: PLACED,
+        response: PUBLISHED,
     },
     Golden {
         library: "Laravel's broadcaster sends lines of its own kind",
         path: "/api",
         key: AUTHORIZATION,
         body: "{\"method\":\"presence_stats\",\"params\":{\"channel\":\"chat:a\"}}\r\n",
-        answer: STATS,
+        response: STATS,
     },
     Golden {
         library: "Centrifugo.AspNetCore writes names as .NET does",
         path: "/api",
         key: AUTHORIZATION,
         body: r#"{"Method":"Publish","Params":{"Channel":"chat:a","Data":{"Text":"hi"}}}"#,
-        answer: PLACED,
+        response: PUBLISHED,
     },
     Golden {
         library: "a script numbers its commands and has the key in the address",
         path: "/api?api_key=0123456789abcdef",
         key: ("x-api-key", ""),
         body: r#"{"id":7,"method":"presence_stats","params":{"channel":"chat:a"}}"#,
-        answer: r#"{"id":7,"result":{"num_clients":3,"num_users":2}}"#,
+        response: r#"{"id":7,"result":{"num_clients":3,"num_users":2}}"#,
     },
 ];
 
@@ -160,11 +160,11 @@ async fn post(node: &Node, path: &str, key: (&str, &str), body: &str) -> (u16, S
 }
 
 #[tokio::test(start_paused = true)]
-async fn libraries_get_the_answers_that_they_expect() {
+async fn libraries_get_the_responses_that_they_expect() {
     let node = node();
-    for Golden { library, path, key, body, answer } in GOLDEN {
-        let got = post(&node, path, key, body).await;
-        assert_eq!((got.0, got.1.as_str()), (200, answer), "{library}");
+    for Golden { library, path, key, body, response } in GOLDEN {
+        let actual = post(&node, path, key, body).await;
+        assert_eq!((actual.0, actual.1.as_str()), (200, response), "{library}");
     }
 }
 
@@ -173,7 +173,7 @@ async fn an_empty_payload_is_published_as_it_is() {
     let node = node();
     for data in ["null", "\"\"", "[]", "{}", "0", "false"] {
         let body = format!(r#"{{"channel":"plain","data":{data}}}"#);
-        assert_eq!(post(&node, "/api/publish", OWN_HEADER, &body).await.0, 200);
+        assert_eq!(post(&node, "/api/publish", API_KEY_HEADER, &body).await.0, 200);
         assert_eq!(node.published().data, data);
     }
     node.call("session_set", json!({"user": "a", "key": "k", "value": null})).await;
@@ -222,31 +222,31 @@ async fn every_optional_field_may_be_empty() {
 async fn an_empty_position_is_the_beginning() {
     let node = node();
     node.call("history", json!({"channel": "chat:a", "limit": 1, "since": {}})).await;
-    let Some((_, Ask::Read(Query::History(wanted)))) = node.asked().pop() else {
+    let Some((_, RequestKind::Read(Query::History(query)))) = node.take_requests().pop() else {
         panic!("no history")
     };
-    assert_eq!(wanted.since, Some(Position { epoch: EPOCH, offset: 0 }));
+    assert_eq!(query.since, Some(Position { epoch: EPOCH, offset: 0 }));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_choice_among_connections_is_refused_and_not_ignored() {
+async fn an_unsupported_connection_filter_is_refused() {
     let node = node();
     for method in ["subscribe", "unsubscribe"] {
-        for (name, value, why) in [
+        for (name, value, expected) in [
             ("all_users", json!(true), "`all_users` is not supported"),
             ("label_filter", json!({"key": "k"}), "`label_filter` is not supported"),
         ] {
             let call = json!({"channel": "chat:a", "user": "u", name: value});
-            let (code, message) = node.refused(method, call).await;
+            let (code, message) = node.call_err(method, call).await;
             assert_eq!(code, 107);
-            assert!(message.contains(why), "{message}");
+            assert!(message.contains(expected), "{message}");
         }
     }
-    assert!(node.asked().is_empty());
+    assert!(node.take_requests().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_about_an_unknown_connection_concerns_nobody() {
+async fn an_unknown_connection_id_matches_nothing() {
     let node = node();
     let (user, channel) = (json!({"user": "u"}), json!({"user": "u", "channel": "chat:a"}));
     for (method, field, mut call) in [
@@ -258,21 +258,28 @@ async fn a_call_about_an_unknown_connection_concerns_nobody() {
         call[field] = "client-of-another-server".into();
         let reply = node.call(method, call).await;
         assert!(reply.get("error").is_none(), "{method}: {reply}");
-        let asked = node.asked();
-        let [(_, Ask::Order(order))] = &asked[..] else { panic!("one order is enough: {asked:?}") };
-        let Order::Connections { of, .. } = &**order else { panic!("{order:?}") };
-        assert!([of.client, of.session].contains(&Some(ClientId::NOBODY)), "{of:?}");
+        let requests = node.take_requests();
+        let [(_, RequestKind::Control(command))] = &requests[..] else {
+            panic!("one order is enough: {requests:?}")
+        };
+        let ControlCommand::Connections { selector: selection, .. } = &**command else {
+            panic!("{command:?}")
+        };
+        assert!(
+            [selection.client, selection.session].contains(&Some(ClientId::INVALID)),
+            "{selection:?}"
+        );
     }
     let call = json!({"user": "u", "whitelist": ["c1"]});
     assert!(node.call("disconnect", call).await.get("error").is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_are_all_read_before_one_is_done() {
+async fn all_commands_are_parsed_before_any_is_run() {
     let node = node();
     let publish = r#"{"method":"publish","params":{"channel":"plain","data":1}}"#;
     let many = [publish; BATCH_COMMANDS_MAX + 1].join("\n");
-    for (body, status, word) in [
+    for (body, status, expected) in [
         (String::new(), 400, "no command"),
         ("\n".to_owned(), 400, "no command"),
         (format!("{publish}\n{{"), 400, "EOF"),
@@ -282,24 +289,27 @@ async fn commands_are_all_read_before_one_is_done() {
         (many, 413, "more than 1000 commands"),
         (" ".repeat(BODY_BYTES_MAX + 1), 413, "1048576 bytes"),
     ] {
-        let (got, text) = post(&node, "/api", OWN_HEADER, &body).await;
-        assert!(got == status && text.contains(word), "{got} {text}; wanted {status} {word}");
+        let (actual, text) = post(&node, "/api", API_KEY_HEADER, &body).await;
+        assert!(
+            actual == status && text.contains(expected),
+            "{actual} {text}; wanted {status} {expected}"
+        );
     }
-    assert!(node.asked().is_empty());
+    assert!(node.take_requests().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn as_many_publications_as_are_allowed_keep_their_order() {
+async fn a_full_batch_of_publications_keeps_its_order() {
     let node = node();
     let numbers = 0..BATCH_COMMANDS_MAX;
     let commands = numbers.clone().map(|n| {
         json!({"method": "publish", "params": {"channel": "plain", "data": n}}).to_string()
     });
     let body = commands.collect::<Vec<_>>().join("\n");
-    let (status, text) = post(&node, "/api/", OWN_HEADER, &body).await;
+    let (status, text) = post(&node, "/api/", API_KEY_HEADER, &body).await;
     assert_eq!((status, text.lines().count()), (200, BATCH_COMMANDS_MAX));
-    let published = node.asked().into_iter().map(|(_, ask)| match ask {
-        Ask::Fanout(message) => message.data.clone(),
+    let published = node.take_requests().into_iter().map(|(_, kind)| match kind {
+        RequestKind::Fanout(message) => message.data.clone(),
         other => panic!("asked for {other:?}"),
     });
     assert!(published.eq(numbers.map(|n| n.to_string())));
@@ -312,7 +322,7 @@ async fn the_key_may_be_in_any_of_three_places() {
     for (path, key, status) in [
         ("/api?api_key=0123456789abcdef", ("x-other", ""), 200),
         ("/api?a=b&api_key=0123456789abcde%66", ("x-api-key", "wrong"), 200),
-        ("/api?api_key=wrong", OWN_HEADER, 200),
+        ("/api?api_key=wrong", API_KEY_HEADER, 200),
         ("/api", ("authorization", "ApiKey  0123456789abcdef"), 200),
         ("/api?api_key=wrong", ("x-other", ""), 401),
         ("/api?api_key=", ("x-other", ""), 401),
@@ -320,8 +330,8 @@ async fn the_key_may_be_in_any_of_three_places() {
         // Centrifugo 1: signed bodies instead of a key.
         ("/api/", ("x-api-sign", KEY), 401),
     ] {
-        let (got, text) = post(&node, path, key, body).await;
-        assert_eq!(got, status, "{path} {key:?}: {text}");
+        let (actual, text) = post(&node, path, key, body).await;
+        assert_eq!(actual, status, "{path} {key:?}: {text}");
         assert!(!text.contains("wrong&") && !text.contains(KEY), "{text}");
     }
     let (status, _) = node.get("/api/status?api_key=0123456789abcdef").await;
@@ -329,7 +339,7 @@ async fn the_key_may_be_in_any_of_three_places() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_may_be_told_of_errors_by_the_status() {
+async fn errors_can_be_reported_through_the_http_status() {
     let node = node();
     for (method, body, status, code) in [
         ("publish", r#"{"channel":"nope:a","data":1}"#, 404, 102),
@@ -343,14 +353,14 @@ async fn callers_may_be_told_of_errors_by_the_status() {
         let request = Request::post(format!("/api/{method}"))
             .header("x-api-key", KEY)
             .header("x-centrifugo-error-mode", "transport");
-        let (got, _, text) = node.send(request.body(body.into()).expect("a request")).await;
+        let (actual, _, text) = node.send(request.body(body.into()).expect("a request")).await;
         let error: Value = serde_json::from_str(&text).expect("JSON");
-        assert_eq!((got.as_u16(), &error["code"]), (status, &json!(code)), "{text}");
+        assert_eq!((actual.as_u16(), &error["code"]), (status, &json!(code)), "{text}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn payloads_that_some_client_can_not_read_are_refused() {
+async fn payloads_that_some_client_cannot_parse_are_refused() {
     let node = node();
     let nested = |levels| "[".repeat(levels) + &"]".repeat(levels);
     let (deepest, deeper) = (nested(NESTING_MAX), nested(NESTING_MAX + 1));
@@ -361,10 +371,10 @@ async fn payloads_that_some_client_can_not_read_are_refused() {
     ] {
         let (_, reply) = node.post(method, format!("{{{fields}:{deepest}}}")).await;
         assert!(reply.get("error").is_none(), "{reply}");
-        node.asked();
+        node.take_requests();
         let (_, reply) = node.post(method, format!("{{{fields}:{deeper}}}")).await;
         assert_eq!(reply["error"]["code"], 107, "{reply}");
         assert!(reply.to_string().contains("nested more than"), "{reply}");
-        assert!(node.asked().is_empty());
+        assert!(node.take_requests().is_empty());
     }
 }

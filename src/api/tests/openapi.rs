@@ -3,18 +3,18 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::api::call::BATCH;
-use crate::api::fields::TAKEN;
 use crate::api::methods::{ApiMethod, FieldKind, FieldSpec};
+use crate::api::params::REQUESTED_FIELDS;
 
 /// A value of this kind that every field takes.
 fn sample(kind: FieldKind) -> Value {
     match kind {
-        FieldKind::Short(32) => json!("000000000000000000000000000000ab"),
-        FieldKind::Short(_) | FieldKind::Text => json!("x"),
+        FieldKind::BoundedText(32) => json!("000000000000000000000000000000ab"),
+        FieldKind::BoundedText(_) | FieldKind::Text => json!("x"),
         FieldKind::Base64 => json!("eyJhIjoxfQ=="),
-        FieldKind::Count => json!(1),
-        FieldKind::Whole => json!(4000),
-        FieldKind::Flag => json!(true),
+        FieldKind::Unsigned => json!(1),
+        FieldKind::Integer => json!(4000),
+        FieldKind::Bool => json!(true),
         FieldKind::Json => json!({"n": 1}),
         FieldKind::List(item, _) => json!([sample(*item)]),
         FieldKind::Map(value) => json!({ "x": sample(*value) }),
@@ -29,7 +29,7 @@ fn object<'a>(fields: impl Iterator<Item = &'a FieldSpec>) -> Value {
 }
 
 fn parameters(method: &ApiMethod) -> impl Iterator<Item = &'static FieldSpec> + Clone {
-    method.takes.iter().copied().flatten()
+    method.params.iter().copied().flatten()
 }
 
 /// The names of all fields, also of those in objects.
@@ -43,76 +43,76 @@ fn names<'a>(fields: impl Iterator<Item = &'a FieldSpec>, into: &mut BTreeSet<St
 }
 
 /// Whether a value is of this kind, without fields that the table doesn't name.
-fn fits(kind: FieldKind, value: &Value) -> bool {
-    let has = |fields: &'static [FieldSpec]| {
+fn conforms(kind: FieldKind, value: &Value) -> bool {
+    let has_fields = |fields: &'static [FieldSpec]| {
         let Some(object) = value.as_object() else { return false };
-        let missing = fields.iter().any(|field| field.needed && !object.contains_key(field.name));
+        let missing = fields.iter().any(|field| field.required && !object.contains_key(field.name));
         let mut all = object.iter().map(|(name, value)| {
             let field = fields.iter().find(|field| field.name == name);
-            field.is_some_and(|field| fits(field.kind, value))
+            field.is_some_and(|field| conforms(field.kind, value))
         });
-        !missing && all.all(|fits| fits)
+        !missing && all.all(|is_valid| is_valid)
     };
     match kind {
-        FieldKind::Short(_) | FieldKind::Text | FieldKind::Base64 => value.is_string(),
-        FieldKind::Count => value.is_u64(),
-        FieldKind::Whole => value.is_i64(),
-        FieldKind::Flag => value.is_boolean(),
+        FieldKind::BoundedText(_) | FieldKind::Text | FieldKind::Base64 => value.is_string(),
+        FieldKind::Unsigned => value.is_u64(),
+        FieldKind::Integer => value.is_i64(),
+        FieldKind::Bool => value.is_boolean(),
         FieldKind::Json => true,
         FieldKind::List(item, _) => {
-            value.as_array().is_some_and(|all| all.iter().all(|value| fits(*item, value)))
+            value.as_array().is_some_and(|all| all.iter().all(|value| conforms(*item, value)))
         }
-        FieldKind::Map(of) => {
-            value.as_object().is_some_and(|all| all.values().all(|value| fits(*of, value)))
-        }
-        FieldKind::Object(fields) => has(fields),
+        FieldKind::Map(value_kind) => value
+            .as_object()
+            .is_some_and(|all| all.values().all(|value| conforms(*value_kind, value))),
+        FieldKind::Object(fields) => has_fields(fields),
         FieldKind::Outcome(fields) => {
-            value["error"].is_object() || fits(FieldKind::Object(fields), &value["result"])
+            value["error"].is_object() || conforms(FieldKind::Object(fields), &value["result"])
         }
-        FieldKind::OrError(fields) => value["error"].is_object() || has(fields),
+        FieldKind::OrError(fields) => value["error"].is_object() || has_fields(fields),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_table_names_exactly_the_parameters_that_are_read() {
+async fn the_method_table_lists_exactly_the_parameters_that_are_read() {
     let node = node();
-    node.departure.reach(DepartureStage::Left(Remains::default()));
+    node.drain_state.advance_to(DrainStage::Left(DrainOutcome::default()));
     for method in methods::all() {
-        TAKEN.take();
+        REQUESTED_FIELDS.take();
         let all = object(parameters(method));
         node.call(method.name, all.clone()).await;
         // Some fields exclude others, and then the rest isn't read.
-        for field in parameters(method).filter(|field| !field.needed) {
-            let mut fewer = object(parameters(method).filter(|field| field.needed));
-            fewer[field.name] = all[field.name].clone();
-            node.call(method.name, fewer).await;
+        for field in parameters(method).filter(|field| !field.required) {
+            let mut minimal = object(parameters(method).filter(|field| field.required));
+            minimal[field.name] = all[field.name].clone();
+            node.call(method.name, minimal).await;
         }
-        let mut named = BTreeSet::new();
-        names(parameters(method), &mut named);
-        assert_eq!(TAKEN.take(), named, "{}", method.name);
-        for field in parameters(method).filter(|field| field.needed) {
+        let mut declared = BTreeSet::new();
+        names(parameters(method), &mut declared);
+        assert_eq!(REQUESTED_FIELDS.take(), declared, "{}", method.name);
+        for field in parameters(method).filter(|field| field.required) {
             // A token has one name.
-            let left_out = [field.name, "client", "session"];
-            let lacking = parameters(method).filter(|field| !left_out.contains(&field.name));
-            let lacking = object(lacking);
-            let (code, said) = node.refused(method.name, lacking).await;
-            assert!(code == 107 && said.contains(field.name), "{} {said}", method.name);
+            let omitted = [field.name, "client", "session"];
+            let incomplete = parameters(method).filter(|field| !omitted.contains(&field.name));
+            let incomplete = object(incomplete);
+            let (code, message) = node.call_err(method.name, incomplete).await;
+            assert!(code == 107 && message.contains(field.name), "{} {message}", method.name);
         }
     }
-    TAKEN.take();
+    REQUESTED_FIELDS.take();
     node.call("batch", json!({"commands": [], "parallel": true})).await;
     assert_eq!(
-        TAKEN.take().into_iter().collect::<Vec<_>>(),
+        REQUESTED_FIELDS.take().into_iter().collect::<Vec<_>>(),
         BATCH.iter().map(|field| field.name).collect::<Vec<_>>()
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_table_names_exactly_what_is_answered() {
+async fn the_method_table_lists_exactly_the_fields_that_are_returned() {
     let node = node();
-    node.departure.reach(DepartureStage::Left(Remains::default()));
+    node.drain_state.advance_to(DrainStage::Left(DrainOutcome::default()));
     for method in methods::all() {
-        let mut call = object(parameters(method).filter(|field| field.needed));
+        let mut call = object(parameters(method).filter(|field| field.required));
         match method.name {
             "publish" => call["data"] = json!(1),
             "broadcast" => call = json!({"channels": ["chat:x", "nope:x"], "data": 1}),
@@ -125,8 +125,8 @@ async fn the_table_names_exactly_what_is_answered() {
             call["channel"] = json!("chat:x");
         }
         let reply = node.call(method.name, call).await;
-        let right = fits(FieldKind::Object(method.gives), &reply["result"]);
-        assert!(right, "{}: {reply}", method.name);
+        let is_valid = conforms(FieldKind::Object(method.result), &reply["result"]);
+        assert!(is_valid, "{}: {reply}", method.name);
     }
 }
 
@@ -151,11 +151,11 @@ async fn the_manual_names_each_method_with_its_right_and_those_that_refuse_unkno
     const PAGE: &str = include_str!("../../../docs/server-api.md");
     let strict = PAGE.lines().find(|line| line.contains("of Orbweb's own")).expect("their list");
     let node = node();
-    node.departure.reach(DepartureStage::Left(Remains::default()));
+    node.drain_state.advance_to(DrainStage::Left(DrainOutcome::default()));
     for method in methods::all() {
         let row = format!("\n| `{}` | `{}` | ", method.name, method.right.name());
         assert!(PAGE.contains(&row), "docs/server-api.md lacks {row}");
-        let mut call = object(parameters(method).filter(|field| field.needed));
+        let mut call = object(parameters(method).filter(|field| field.required));
         call["unheard-of"] = json!(1);
         let reply = node.call(method.name, call).await;
         let refused = reply["error"]["message"].as_str().is_some_and(|it| it.contains("unheard"));

@@ -2,15 +2,15 @@
 use super::*;
 
 /// The idempotency key of the last publication that the owner was asked for.
-fn key_asked(node: &Node) -> Option<Arc<str>> {
-    match node.asked().pop() {
-        Some((_, Ask::Operation(peer::Body::Publish { key, .. }))) => key,
+fn last_key(node: &Node) -> Option<Arc<str>> {
+    match node.take_requests().pop() {
+        Some((_, RequestKind::Operation(peer::OperationBody::Publish { key, .. }))) => key,
         other => panic!("no message: {other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn publish_answers_with_the_place_in_the_stream() {
+async fn publish_returns_the_stream_position() {
     let node = node();
     let call = json!({"channel": "chat:x", "data": {"t": 1}, "tags": {"k": "v"}});
     let reply = node.call("publish", call).await;
@@ -27,7 +27,7 @@ async fn publish_answers_with_the_place_in_the_stream() {
 async fn inboxes_are_channels_too() {
     let node = node();
     node.call("publish", json!({"channel": "#bob", "data": "hi"})).await;
-    assert_eq!(node.asked()[0].0, "#bob");
+    assert_eq!(node.take_requests()[0].0, "#bob");
 }
 
 #[tokio::test(start_paused = true)]
@@ -51,16 +51,16 @@ async fn payloads_in_base64_may_be_any_bytes() {
     node.call("publish", call("/////w==")).await;
     let text: String = serde_json::from_slice(&node.published().data).expect("JSON");
     assert_eq!(text, "/////w==", "JSON clients read the same");
-    assert_eq!(node.refused("publish", call("%")).await.0, 107);
+    assert_eq!(node.call_err("publish", call("%")).await.0, 107);
     let long = |bytes: usize| call(&"/".repeat(bytes / 3 * 4));
     assert!(node.call("publish", long(65_535)).await["result"].is_object());
-    assert_eq!(node.refused("publish", long(65_538)).await.0, 106);
+    assert_eq!(node.call_err("publish", long(65_538)).await.0, 106);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_done_is_refused_and_not_ignored() {
+async fn invalid_publications_are_refused() {
     let node = node();
-    for (call, code, word) in [
+    for (call, code, expected) in [
         (json!({"channel": "plain", "data": 1, "delta": "much"}), 107, "`delta`"),
         (
             json!({"channel": "chat:x", "data": 1, "idempotency_key": "k".repeat(256)}),
@@ -87,10 +87,13 @@ async fn what_is_not_done_is_refused_and_not_ignored() {
         (json!({"channel": "plain", "data": 1, "tags": {"k": "v".repeat(5000)}}), 106, "tags"),
         (json!({"channel": "chat:failing", "data": 1}), 100, "internal server error"),
     ] {
-        let (got, message) = node.refused("publish", call).await;
-        assert!(got == code && message.contains(word), "{got} {message}; wanted {code} {word}");
+        let (actual, message) = node.call_err("publish", call).await;
+        assert!(
+            actual == code && message.contains(expected),
+            "{actual} {message}; wanted {code} {expected}"
+        );
     }
-    assert_eq!(node.asked().len(), 1, "only the one that the core refuses");
+    assert_eq!(node.take_requests().len(), 1, "only the one that the core refuses");
     node.call("publish", json!({"channel": "plain", "data": 1, "skip_history": true})).await;
 }
 
@@ -100,17 +103,19 @@ async fn an_idempotency_key_works_without_a_history_too() {
     for skip_history in [false, true] {
         let call = json!({"channel": "plain", "data": 1, "idempotency_key": "k", "skip_history": skip_history});
         assert_eq!(node.call("publish", call).await, json!({"result": {}}));
-        assert_eq!(key_asked(&node).as_deref(), Some("k"));
+        assert_eq!(last_key(&node).as_deref(), Some("k"));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idempotency_key_works_for_what_a_history_does_not_keep() {
+async fn an_idempotency_key_works_with_skip_history() {
     let node = node();
     let call =
         json!({"channel": "chat:x", "data": 1, "idempotency_key": "k", "skip_history": true});
     assert_eq!(node.call("publish", call).await, json!({"result": {}}));
-    let Some((_, Ask::Operation(peer::Body::Show { key, .. }))) = node.asked().pop() else {
+    let Some((_, RequestKind::Operation(peer::OperationBody::PublishTransient { key, .. }))) =
+        node.take_requests().pop()
+    else {
         panic!("no message")
     };
     assert_eq!(&*key, "k");
@@ -119,32 +124,32 @@ async fn an_idempotency_key_works_for_what_a_history_does_not_keep() {
 #[tokio::test(start_paused = true)]
 async fn a_version_reaches_the_owner_with_its_epoch() {
     let node = node();
-    for (call, wanted) in [
-        (json!({"version": 7, "version_epoch": "a"}), Some(version::key_of("a", 7))),
-        (json!({"version": u64::MAX}), Some(version::key_of("", u64::MAX))),
+    for (call, expected) in [
+        (json!({"version": 7, "version_epoch": "a"}), Some(version::version_key("a", 7))),
+        (json!({"version": u64::MAX}), Some(version::version_key("", u64::MAX))),
         (json!({"version_epoch": "a"}), None),
     ] {
         let mut call = call;
         (call["channel"], call["data"]) = (json!("chat:x"), json!(1));
         node.call("publish", call).await;
-        assert_eq!(key_asked(&node), wanted);
+        assert_eq!(last_key(&node), expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn beside_a_version_a_key_counts_where_no_history_is_kept() {
+async fn a_version_overrides_the_idempotency_key_only_with_a_history() {
     let node = node();
     let call = json!({"channel": "chat:x", "data": 1, "version": 7, "idempotency_key": "k"});
     node.call("publish", call.clone()).await;
-    assert_eq!(key_asked(&node), Some(version::key_of("", 7)));
+    assert_eq!(last_key(&node), Some(version::version_key("", 7)));
     let mut call = call;
     call["channel"] = json!("plain");
     assert_eq!(node.call("publish", call).await, json!({"result": {}}));
-    assert_eq!(key_asked(&node).as_deref(), Some("k"));
+    assert_eq!(last_key(&node).as_deref(), Some("k"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn broadcast_answers_for_each_channel() {
+async fn broadcast_returns_a_result_for_each_channel() {
     let node = node();
     let call = json!({"channels": ["chat:x", "nope:x", "plain"], "data": {}});
     let reply = node.call("broadcast", call).await;
@@ -156,8 +161,8 @@ async fn broadcast_answers_for_each_channel() {
     let reply = node.call("broadcast", json!({"channels": many, "data": 1})).await;
     assert_eq!(reply["result"]["responses"].as_array().map(Vec::len), Some(many.len()));
     many.push("plain");
-    node.asked();
-    assert_eq!(node.refused("broadcast", json!({"channels": many, "data": 1})).await.0, 106);
-    assert!(node.asked().is_empty(), "none of them is published");
-    assert_eq!(node.refused("broadcast", json!({"channels": [], "data": 1})).await.0, 107);
+    node.take_requests();
+    assert_eq!(node.call_err("broadcast", json!({"channels": many, "data": 1})).await.0, 106);
+    assert!(node.take_requests().is_empty(), "none of them is published");
+    assert_eq!(node.call_err("broadcast", json!({"channels": [], "data": 1})).await.0, 107);
 }

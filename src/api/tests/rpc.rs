@@ -1,20 +1,20 @@
 //! `rpc`, with a backend on loopback.
 use super::*;
-use crate::api::fields::Params;
-use crate::config::setting::{Raw, Setting as _};
+use crate::api::params::Params;
+use crate::config::value::{Raw, SettingValue as _};
 use crate::config::{HookList, HookName};
 use crate::hooks::{HookStats, Hooks};
 
 /// The backend's answer to a method.
-async fn answer(asked: String) -> String {
-    let asked: Value = serde_json::from_str(&asked).expect("JSON");
-    match asked["method"].as_str() {
+async fn respond(request: String) -> String {
+    let request: Value = serde_json::from_str(&request).expect("JSON");
+    match request["method"].as_str() {
         Some("refuse") => json!({"error": {"code": 404, "message": "no such order"}}),
         Some("close") => json!({"disconnect": {"code": 4001, "reason": "go"}}),
         Some("bytes") => json!({"result": {"b64data": "AP8="}}),
         Some("nonsense") => json!({"result": {"b64data": "%"}}),
         Some("nothing") => json!({"result": []}),
-        _ => json!({"result": {"data": asked}}),
+        _ => json!({"result": {"data": request}}),
     }
     .to_string()
 }
@@ -25,7 +25,7 @@ pub(super) fn hooks() -> Hooks {
     listener.set_nonblocking(true).expect("a socket");
     let url = format!("http://{}/", listener.local_addr().expect("its address"));
     let listener = tokio::net::TcpListener::from_std(listener).expect("a runtime");
-    let backend = Router::new().route("/", post(answer));
+    let backend = Router::new().route("/", post(respond));
     tokio::spawn(async move { axum::serve(listener, backend).await });
     let list = format!(r#"[{{ name = "shop", url = "{url}" }}]"#);
     let hooks = HookList::read(Raw::Text(&list)).expect("a hook");
@@ -35,15 +35,15 @@ pub(super) fn hooks() -> Hooks {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_backend_answers_methods_of_services() {
+async fn the_backend_handles_rpc_calls() {
     crate::stepped_clock::start();
     let node = node();
     let reply = node.call("rpc", json!({"method": "order", "params": {"id": 7}})).await;
-    let asked = json!({
+    let request = json!({
         "client": "", "transport": "server_api", "protocol": "json", "encoding": "json", "user": "",
         "method": "order", "data": {"id": 7},
     });
-    assert_eq!(reply, json!({"result": {"data": asked}}));
+    assert_eq!(reply, json!({"result": {"data": request}}));
     let reply = node.call("rpc", json!({"method": "order", "data": [1]})).await;
     assert_eq!(reply["result"]["data"]["data"], json!([1]), "the name that clients know");
     assert_eq!(node.call("rpc", json!({"method": "bytes"})).await["result"]["data"], "AP8=");
@@ -53,15 +53,15 @@ async fn the_backend_answers_methods_of_services() {
         ("close", 4001, "go"),
         ("nonsense", 100, "internal server error"),
     ] {
-        let told = node.refused("rpc", json!({"method": method})).await;
-        assert_eq!(told, (code, message.to_owned()));
+        let actual = node.call_err("rpc", json!({"method": method})).await;
+        assert_eq!(actual, (code, message.to_owned()));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_backend_there_are_no_methods() {
-    let api = node().api.renewed(&config(), Hooks::default());
-    let call = Params::read(br#"{"method": "order"}"#).expect("an object");
+    let api = node().api.reconfigured(&config(), Hooks::default());
+    let call = Params::parse(br#"{"method": "order"}"#).expect("an object");
     let error = api.rpc(call).await.err().expect("nobody answers");
     assert_eq!(error.code(), ErrorCode::MethodNotFound);
     assert!(error.to_string().contains("`client.rpc_hook` isn't set"), "{error}");

@@ -3,11 +3,12 @@ use super::*;
 use crate::protocol::channel::Channel;
 use crate::protocol::user::UserChange;
 
-fn changed(node: &Node) -> (String, UserChange) {
+fn last_change(node: &Node) -> (String, UserChange) {
     // After a change of a subscription, the API also waits until connections heed it, and ends those of clients.
-    let follows = |ask: &Ask| matches!(ask, Ask::Heed(_) | Ask::Order(_));
-    match node.asked().into_iter().rfind(|(_, ask)| !follows(ask)) {
-        Some((inbox, Ask::Operation(peer::Body::User(change)))) => (inbox, change),
+    let is_follow_up =
+        |kind: &RequestKind| matches!(kind, RequestKind::AwaitApplied(_) | RequestKind::Control(_));
+    match node.take_requests().into_iter().rfind(|(_, kind)| !is_follow_up(kind)) {
+        Some((inbox, RequestKind::Operation(peer::OperationBody::User(change)))) => (inbox, change),
         other => panic!("nothing was changed, but {other:?}"),
     }
 }
@@ -30,7 +31,7 @@ async fn subscriptions_and_attributes_are_changes_in_the_inbox_of_the_user() {
         let mut call = fields;
         call["user"] = json!("alice");
         assert_eq!(node.call(method, call).await, json!({"result": {"copies": 2}}));
-        assert_eq!(changed(&node), ("#alice".to_owned(), change));
+        assert_eq!(last_change(&node), ("#alice".to_owned(), change));
     }
 }
 
@@ -40,17 +41,17 @@ async fn attributes_are_read_by_key_or_all() {
     let reply = node.call("session_get", json!({"user": "alice"})).await;
     assert_eq!(reply, json!({"result": {"attributes": {"k": {"n": 1}}}}));
     node.call("session_get", json!({"user": "alice", "key": "k"})).await;
-    let keys = node.asked().into_iter().map(|(_, ask)| match ask {
-        Ask::Read(Query::Attributes(key)) => key,
+    let keys = node.take_requests().into_iter().map(|(_, kind)| match kind {
+        RequestKind::Read(Query::Attributes(key)) => key,
         other => panic!("asked for {other:?}"),
     });
     assert_eq!(keys.collect::<Vec<_>>(), [None, Some("k".into())]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_done_for_users_is_refused() {
+async fn invalid_calls_about_users_are_refused() {
     let node = node();
-    for (method, call, code, word) in [
+    for (method, call, code, expected) in [
         ("subscribe", json!({"user": "a", "channel": "nope:x"}), 102, "`nope:x`"),
         ("subscribe", json!({"user": "a", "channel": "#b"}), 107, "inbox"),
         ("session_get", json!({"user": ""}), 107, "`user`"),
@@ -67,8 +68,11 @@ async fn what_is_not_done_for_users_is_refused() {
         ("session_delete", json!({"user": "a", "key": "k".repeat(129)}), 106, "129 bytes"),
         ("session_get", json!({"user": "a", "kye": "k"}), 107, "unknown field `kye`"),
     ] {
-        let (got, message) = node.refused(method, call).await;
-        assert!(got == code && message.contains(word), "{got} {message}; wanted {code} {word}");
+        let (actual, message) = node.call_err(method, call).await;
+        assert!(
+            actual == code && message.contains(expected),
+            "{actual} {message}; wanted {code} {expected}"
+        );
     }
-    assert_eq!(node.asked().len(), 0);
+    assert_eq!(node.take_requests().len(), 0);
 }

@@ -1,32 +1,34 @@
 //! Values, with a core that keeps them in a map.
 use super::*;
-use crate::api::values::VALUES_TOLD_BYTES_MAX;
+use crate::api::values::VALUES_READ_BYTES_MAX;
 use crate::protocol::value::*;
 
 /// The values of the scripted core. Time stands still for them.
 #[derive(Default)]
-pub(super) struct KeptValues(BTreeMap<ValueKey, Option<StoredValue>>);
+pub(super) struct FakeStore(BTreeMap<ValueKey, Option<StoredValue>>);
 
-impl KeptValues {
+impl FakeStore {
     /// The reply, if the request is about values.
-    pub(super) fn reply(&mut self, ask: &Ask) -> Option<Reply> {
-        match ask {
-            Ask::Read(Query::Values(ValueQuery::Read(key))) => {
+    pub(super) fn reply(&mut self, kind: &RequestKind) -> Option<Reply> {
+        match kind {
+            RequestKind::Read(Query::Values(ValueQuery::Read(key))) => {
                 let value = match &key.name()[..] {
                     b"full" => return Some(Reply::Failed(ErrorCode::NoMemory)),
                     b"silent" => return Some(Reply::Failed(ErrorCode::Internal)),
                     b"long" => {
-                        let bytes = vec![255; VALUES_TOLD_BYTES_MAX + 1].into();
+                        let bytes = vec![255; VALUES_READ_BYTES_MAX + 1].into();
                         Some(StoredValue { bytes, ttl_ms: None })
                     }
                     _ => self.0.get(key).cloned().flatten(),
                 };
-                Some(Reply::Value(ValueAnswer::State(ValueState { value, ..Default::default() })))
+                Some(Reply::Value(ValueResponse::State(ValueState { value, ..Default::default() })))
             }
-            Ask::Operation(peer::Body::Values(operation)) => {
+            RequestKind::Operation(peer::OperationBody::Values(operation)) => {
                 let ValueRequest::Run(transaction) = &*operation.request else { return None };
                 let run = |step: &ValueStep| step.run(self.0.entry(step.key.clone()).or_default());
-                Some(Reply::Values(ValueReply::Ran(transaction.steps.iter().map(run).collect())))
+                Some(Reply::Values(ValueReply::Executed(
+                    transaction.steps.iter().map(run).collect(),
+                )))
             }
             _ => None,
         }
@@ -34,7 +36,7 @@ impl KeptValues {
 }
 
 /// Makes calls about one key, and compares their results.
-async fn tell(node: &Node, calls: &[(&str, Value, Value)]) {
+async fn assert_results(node: &Node, calls: &[(&str, Value, Value)]) {
     for (method, body, result) in calls {
         let mut body = body.clone();
         body["key"] = json!("k");
@@ -61,11 +63,11 @@ async fn a_value_changes_only_if_its_condition_holds() {
         ("delete", json!({"if_value": ""}), done(true)),
         ("delete", json!({}), done(false)),
     ];
-    tell(&node(), &calls).await;
+    assert_results(&node(), &calls).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_counter_gets_its_end_from_the_call_that_makes_it() {
+async fn a_counter_gets_its_ttl_from_the_call_that_creates_it() {
     let node = node();
     let calls = [
         ("add", json!({"by": 2, "ttl_ms": 500}), json!({"number": 2})),
@@ -73,16 +75,16 @@ async fn a_counter_gets_its_end_from_the_call_that_makes_it() {
         ("add", json!({"by": 0}), json!({"number": -3})),
         ("get", json!({}), json!({"found": true, "value": "-3", "ttl_ms": 500})),
     ];
-    tell(&node, &calls).await;
-    assert_eq!(node.refused("value_add", json!({"key": "k", "by": i64::MIN})).await.0, 106);
+    assert_results(&node, &calls).await;
+    assert_eq!(node.call_err("value_add", json!({"key": "k", "by": i64::MIN})).await.0, 106);
     node.call("value_set", json!({"key": "k", "value": "1.5"})).await;
-    assert_eq!(node.refused("value_add", json!({"key": "k", "by": 1})).await.0, 107);
+    assert_eq!(node.call_err("value_add", json!({"key": "k", "by": 1})).await.0, 107);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_call_is_told_its_fault_and_changes_nothing() {
+async fn an_invalid_call_returns_an_error_and_changes_nothing() {
     let node = node();
-    for (body, code, said) in [
+    for (body, code, expected) in [
         (json!({"key": "k"}), 107, "missing field `value`"),
         (json!({"key": "k", "value": 1}), 107, "expected a string"),
         (json!({"key": "k", "value": "a", "b64value": "YQ=="}), 107, "not both"),
@@ -92,17 +94,17 @@ async fn a_wrong_call_is_told_its_fault_and_changes_nothing() {
         (json!({"key": "k", "value": "a", "if_absent": true, "if_value": ""}), 107, "not both"),
         (json!({"key": "k".repeat(VALUE_KEY_BYTES_MAX + 1), "value": "a"}), 106, "the key has"),
     ] {
-        let refusal = node.refused("value_set", body).await;
-        assert!(refusal.0 == code && refusal.1.contains(said), "{refusal:?}, not {said}");
+        let refusal = node.call_err("value_set", body).await;
+        assert!(refusal.0 == code && refusal.1.contains(expected), "{refusal:?}, not {expected}");
     }
-    tell(&node, &[("get", json!({}), json!({"found": false}))]).await;
-    assert_eq!(node.refused("value_get", json!({"key": "silent"})).await.0, 509);
-    let full = node.refused("value_get", json!({"key": "full"})).await;
+    assert_results(&node, &[("get", json!({}), json!({"found": false}))]).await;
+    assert_eq!(node.call_err("value_get", json!({"key": "silent"})).await.0, 509);
+    let full = node.call_err("value_get", json!({"key": "full"})).await;
     assert_eq!(full.0, u64::from(ErrorCode::NoMemory.code()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_commands_of_one_request_share_the_limit_of_what_they_read() {
+async fn the_commands_of_one_request_share_a_read_budget() {
     let node = node();
     node.call("value_set", json!({"key": "k", "value": "a"})).await;
     let keys = ["k", "long", "k"];
@@ -112,6 +114,6 @@ async fn the_commands_of_one_request_share_the_limit_of_what_they_read() {
     assert_eq!([&replies[1]["error"]["code"], &replies[2]["error"]["code"]], [106, 106]);
     let lines = keys.map(|key| json!({"method": "value_get", "params": {"key": key}}).to_string());
     let request = Request::post("/api").header("x-api-key", KEY).body(lines.join("\n").into());
-    let (_, _, answer) = node.send(request.expect("a request")).await;
-    assert_eq!(answer.matches("limit exceeded").count(), 2, "{answer}");
+    let (_, _, response) = node.send(request.expect("a request")).await;
+    assert_eq!(response.matches("limit exceeded").count(), 2, "{response}");
 }

@@ -3,46 +3,46 @@ use std::io::Write;
 use std::path::Path;
 
 use super::credentials;
-use super::trial::trial;
+use super::dry_run::dry_run;
 use crate::cli::flags::ServeFlags;
-use crate::config::{Config, ConfigError, Problem, Surroundings};
+use crate::config::{Config, ConfigError, Problem, ProcessEnv};
 
 pub(in crate::cli) fn check(
     file: Option<&Path>,
     flags: &ServeFlags,
-    around: &Surroundings,
+    env: &ProcessEnv,
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
-    let (config, checked) = match file {
-        Some(file) => (alone(file, flags, around)?, file.display().to_string()),
-        None => (flags.load(around)?, "the configuration".to_owned()),
+    let (config, subject) = match file {
+        Some(file) => (load_without_env(file, flags, env)?, file.display().to_string()),
+        None => (flags.load(env)?, "the configuration".to_owned()),
     };
     let config = config.read_secrets()?;
-    for warning in config.warnings().iter().chain(&around.warnings(&config)) {
+    for warning in config.warnings().iter().chain(&env.warnings(&config)) {
         writeln!(out, "warning: {warning}")?;
     }
     for warning in credentials::check(&config)? {
         writeln!(out, "warning: {warning}")?;
     }
-    let published = !config.published_secrets().is_empty();
-    trial(config)
-        .map_err(|error| wrong(format!("a node doesn't start with {checked}: {error:#}")))?;
-    if published {
-        return Err(wrong(format!(
-            "{checked} has secrets that everybody knows: replace them before others can reach the node"
+    let has_known_secrets = !config.example_secret_warnings().is_empty();
+    dry_run(config)
+        .map_err(|error| config_error(format!("a node doesn't start with {subject}: {error:#}")))?;
+    if has_known_secrets {
+        return Err(config_error(format!(
+            "{subject} has secrets that everybody knows: replace them before others can reach the node"
         )));
     }
-    writeln!(out, "{checked} is sound")?;
+    writeln!(out, "{subject} is sound")?;
     Ok(())
 }
 
-fn wrong(what: String) -> anyhow::Error {
-    ConfigError::Invalid(vec![Problem::Conflict(what)]).into()
+fn config_error(message: String) -> anyhow::Error {
+    ConfigError::Invalid(vec![Problem::Conflict(message)]).into()
 }
 
 /// The configuration of a file and flags, without the environment.
-fn alone(file: &Path, flags: &ServeFlags, around: &Surroundings) -> anyhow::Result<Config> {
+fn load_without_env(file: &Path, flags: &ServeFlags, env: &ProcessEnv) -> anyhow::Result<Config> {
     let mut flags = flags.clone();
     flags.file.config = Some(file.to_owned());
-    flags.load(&Surroundings { host: around.host.clone(), ..Surroundings::default() })
+    flags.load(&ProcessEnv { hostname: env.hostname.clone(), ..ProcessEnv::default() })
 }

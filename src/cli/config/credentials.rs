@@ -9,7 +9,7 @@ use crate::gateway::socket::tls::{Certificate, CertificateError, Pem};
 use crate::node::{outbox_settings, token_verifier};
 use crate::peers::identity::Validity;
 use crate::peers::{OperatorPem, TlsError};
-use crate::protocol::time::wall;
+use crate::protocol::time::wall_time;
 
 /// Longest certificate file in bytes that a node takes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -18,8 +18,13 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// refuse them.
 pub(in crate::cli) fn check(config: &Config) -> Result<Vec<String>, ConfigError> {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
-    for checked in [of_links(config), of_clients(config), of_tokens(config), of_outbox(config)] {
-        match checked {
+    for result in [
+        check_link_tls(config),
+        check_client_tls(config),
+        check_token_keys(config),
+        check_outbox(config),
+    ] {
+        match result {
             Ok(warning) => warnings.extend(warning),
             Err(problem) => problems.push(problem),
         }
@@ -27,39 +32,40 @@ pub(in crate::cli) fn check(config: &Config) -> Result<Vec<String>, ConfigError>
     if problems.is_empty() { Ok(warnings) } else { Err(ConfigError::Invalid(problems)) }
 }
 
-fn of_links(config: &Config) -> Result<Option<String>, Problem> {
+fn check_link_tls(config: &Config) -> Result<Option<String>, Problem> {
     let tls = &config.tls;
     let read = [("tls.ca", &tls.ca), ("tls.cert", &tls.cert), ("tls.key", &tls.key)].map(read);
-    let [Some(ca), Some(cert), Some(key)] = all(read)? else { return Ok(None) };
-    let unfit = OperatorPem { ca, cert, key }.check(&config.name, wall());
-    let unfit = unfit.map_err(|error| explain(error, config))?;
-    Ok(unfit.map(|error| format!("{error}; peers refuse it")))
+    let [Some(ca), Some(cert), Some(key)] = collect_files(read)? else { return Ok(None) };
+    let rejection = OperatorPem { ca, cert, key }.check(&config.name, wall_time());
+    let rejection = rejection.map_err(|error| tls_problem(error, config))?;
+    Ok(rejection.map(|error| format!("{error}; peers refuse it")))
 }
 
-fn of_clients(config: &Config) -> Result<Option<String>, Problem> {
+fn check_client_tls(config: &Config) -> Result<Option<String>, Problem> {
     let tls = &config.client.tls;
     let read = [("client.tls.cert", &tls.cert), ("client.tls.key", &tls.key)].map(read);
-    let [Some(cert), Some(key)] = all(read)? else { return Ok(None) };
-    let fault = Validity::fault(&cert, wall());
-    Certificate::new(Pem { cert, key }, wall).map_err(|error| match error {
-        CertificateError::Key(_) => unfit("client.tls.key", &tls.key, error.to_string()),
-        error => unfit("client.tls.cert", &tls.cert, error.to_string()),
+    let [Some(cert), Some(key)] = collect_files(read)? else { return Ok(None) };
+    let problem = Validity::check_dates(&cert, wall_time());
+    Certificate::new(Pem { cert, key }, wall_time).map_err(|error| match error {
+        CertificateError::Key(_) => invalid_file("client.tls.key", &tls.key, error.to_string()),
+        error => invalid_file("client.tls.cert", &tls.cert, error.to_string()),
     })?;
-    Ok(fault.map(|fault| format!("`client.tls.cert`: the certificate {fault}; clients refuse it")))
+    Ok(problem
+        .map(|problem| format!("`client.tls.cert`: the certificate {problem}; clients refuse it")))
 }
 
 /// The keys of tokens, except those that another server publishes: nobody is asked.
-fn of_tokens(config: &Config) -> Result<Option<String>, Problem> {
-    let mut own = config.clone();
-    own.token.jwks_url = None;
-    match token_verifier(&own) {
+fn check_token_keys(config: &Config) -> Result<Option<String>, Problem> {
+    let mut offline = config.clone();
+    offline.token.jwks_url = None;
+    match token_verifier(&offline) {
         Ok(_) => Ok(None),
         Err(error) => Err(Problem::Conflict(format!("{error:#}"))),
     }
 }
 
 /// The database isn't asked.
-fn of_outbox(config: &Config) -> Result<Option<String>, Problem> {
+fn check_outbox(config: &Config) -> Result<Option<String>, Problem> {
     outbox_settings(config).map_err(|error| Problem::Conflict(error.to_string()))?;
     Ok(None)
 }
@@ -69,37 +75,37 @@ fn of_outbox(config: &Config) -> Result<Option<String>, Problem> {
 fn read((key, path): (&'static str, &Option<PathBuf>)) -> Result<Option<Vec<u8>>, Problem> {
     let Some(file) = path else { return Ok(None) };
     let read = || match metadata(file)? {
-        found if !found.is_file() => Ok(None),
-        found if found.len() > FILE_BYTES_MAX => {
+        file_info if !file_info.is_file() => Ok(None),
+        file_info if file_info.len() > FILE_BYTES_MAX => {
             Err(io::Error::other(format!("it is longer than {FILE_BYTES_MAX} bytes")))
         }
         _ => std::fs::read(file).map(Some),
     };
-    read().map_err(|error| unfit(key, path, error.to_string()))
+    read().map_err(|error| invalid_file(key, path, error.to_string()))
 }
 
 /// All files, or the first problem with one.
-fn all<const N: usize>(
+fn collect_files<const N: usize>(
     files: [Result<Option<Vec<u8>>, Problem>; N],
 ) -> Result<[Option<Vec<u8>>; N], Problem> {
     let mut read = [const { None }; N];
-    for (place, file) in read.iter_mut().zip(files) {
-        *place = file?;
+    for (entry, file) in read.iter_mut().zip(files) {
+        *entry = file?;
     }
     Ok(read)
 }
 
-fn unfit(key: &'static str, path: &Option<PathBuf>, reason: String) -> Problem {
-    Problem::UnfitFile { key, path: path.clone().unwrap_or_default(), reason }
+fn invalid_file(key: &'static str, path: &Option<PathBuf>, reason: String) -> Problem {
+    Problem::UnusableFile { key, path: path.clone().unwrap_or_default(), reason }
 }
 
 /// An error of the links, with the file in which it is.
-fn explain(error: TlsError, config: &Config) -> Problem {
+fn tls_problem(error: TlsError, config: &Config) -> Problem {
     let tls = &config.tls;
     match error {
-        TlsError::Pem { setting: "tls.ca", cause } => unfit("tls.ca", &tls.ca, cause),
-        TlsError::Pem { setting: "tls.key", cause } => unfit("tls.key", &tls.key, cause),
-        TlsError::Pem { cause, .. } => unfit("tls.cert", &tls.cert, cause),
+        TlsError::Pem { setting: "tls.ca", cause } => invalid_file("tls.ca", &tls.ca, cause),
+        TlsError::Pem { setting: "tls.key", cause } => invalid_file("tls.key", &tls.key, cause),
+        TlsError::Pem { cause, .. } => invalid_file("tls.cert", &tls.cert, cause),
         error => Problem::Conflict(error.to_string()),
     }
 }

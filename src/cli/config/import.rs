@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use super::credentials;
-use super::new::create;
-use crate::cli::Exit;
-use crate::cli::secret::draw;
-use crate::config::{ConfigError, Surroundings, import};
-use crate::plain::in_line;
+use super::new::create_private_file;
+use crate::cli::CommandResult;
+use crate::cli::secret::generate_secret;
+use crate::config::{ConfigError, ProcessEnv, import};
+use crate::sanitize::single_line;
 
 /// Exit code for a file that lacks something that clients or services will notice.
 const EXIT_INCOMPLETE: u8 = 3;
@@ -17,30 +17,31 @@ const EXIT_INCOMPLETE: u8 = 3;
 pub(super) fn import(
     from: &Path,
     file: Option<&Path>,
-    around: &Surroundings,
+    env: &ProcessEnv,
     out: &mut dyn Write,
     err: &mut dyn Write,
-) -> Exit {
-    let made = import::import(from, &draw()?, &around.environment)?;
+) -> CommandResult {
+    let imported = import::import(from, &generate_secret()?, &env.environment)?;
     match file {
-        Some(path) => create(path, &made.text)?,
-        None => out.write_all(made.text.as_bytes())?,
+        Some(path) => create_private_file(path, &imported.text)?,
+        None => out.write_all(imported.text.as_bytes())?,
     }
-    let (missing, different): (Vec<_>, Vec<_>) = made.notes.iter().partition(|note| note.matters);
+    let (missing, different): (Vec<_>, Vec<_>) =
+        imported.notes.iter().partition(|note| note.breaking);
     for (title, notes) in [("Missing", &missing), ("Different", &different)] {
         if !notes.is_empty() {
             writeln!(err, "{title}:")?;
         }
         for note in notes {
-            writeln!(err, "- {}", in_line(&note.to_string()))?;
+            writeln!(err, "- {}", single_line(&note.to_string()))?;
         }
     }
     // The same as `config check` tells.
-    if let Some(config) = &made.config {
-        let unfit = |error: ConfigError| vec![error.to_string()];
-        let of_files = credentials::check(config).unwrap_or_else(unfit);
-        for warning in config.warnings().iter().chain(&of_files) {
-            writeln!(err, "warning: {}", in_line(warning))?;
+    if let Some(config) = &imported.config {
+        let as_warning = |error: ConfigError| vec![error.to_string()];
+        let credential_warnings = credentials::check(config).unwrap_or_else(as_warning);
+        for warning in config.warnings().iter().chain(&credential_warnings) {
+            writeln!(err, "warning: {}", single_line(warning))?;
         }
     }
     if let Some(path) = file.map(Path::display) {
@@ -65,10 +66,10 @@ mod tests {
     }
 
     #[test]
-    fn the_exit_code_tells_whether_something_is_missing() {
-        let folder = TempDir::new().expect("a folder");
-        let old = folder.path().join("config.json");
-        for (given, code, said) in [
+    fn the_exit_code_shows_whether_something_is_missing() {
+        let dir = TempDir::new().expect("a folder");
+        let old = dir.path().join("config.json");
+        for (settings, code, expected) in [
             ("", ExitCode::SUCCESS, ""),
             (r#""health": true"#, ExitCode::SUCCESS, "Different:\n- health: "),
             (r#""client_insecure": true"#, ExitCode::from(3), "Missing:\n- client_insecure: "),
@@ -80,27 +81,25 @@ mod tests {
         ] {
             let keys = r#""address": "127.0.0.1", "api_key": "9a8b7c6d5e4f3a2b1c0d",
                 "token_hmac_secret_key": "0f3f5a2c9d7b4e61a8c0d2e4f6a8b0c20f3f5a2c9d7b4e61a8c0d2e4f6a8b0c2""#;
-            let given = if given.is_empty() { keys.to_owned() } else { format!("{keys}, {given}") };
-            fs::write(&old, format!("{{{given}}}")).expect("a writable folder");
+            let settings =
+                if settings.is_empty() { keys.to_owned() } else { format!("{keys}, {settings}") };
+            fs::write(&old, format!("{{{settings}}}")).expect("a writable folder");
             let (mut out, mut err) = (Vec::new(), Vec::new());
-            let around = Surroundings::default();
-            assert_eq!(
-                import(&old, None, &around, &mut out, &mut err).expect("a sound file"),
-                code
-            );
+            let env = ProcessEnv::default();
+            assert_eq!(import(&old, None, &env, &mut out, &mut err).expect("a sound file"), code);
             let (out, err) = (text(out), text(err));
             assert!(out.starts_with("# Made from config.json"), "{out}");
-            assert!(err.starts_with(said) && err.is_empty() == said.is_empty(), "{err}");
+            assert!(err.starts_with(expected) && err.is_empty() == expected.is_empty(), "{err}");
         }
     }
 
     #[test]
-    fn a_new_file_is_for_its_owner_alone_and_never_replaces_another() {
-        let folder = TempDir::new().expect("a folder");
-        let (old, new) = (folder.path().join("old.yaml"), folder.path().join("orbweb.toml"));
+    fn a_new_file_is_private_and_never_overwrites_another() {
+        let dir = TempDir::new().expect("a folder");
+        let (old, new) = (dir.path().join("old.yaml"), dir.path().join("orbweb.toml"));
         fs::write(&old, "http_api: {key: 0123456789abcdef}").expect("a writable folder");
-        let around = Surroundings::default();
-        let run = || import(&old, Some(&new), &around, &mut Vec::new(), &mut Vec::new());
+        let env = ProcessEnv::default();
+        let run = || import(&old, Some(&new), &env, &mut Vec::new(), &mut Vec::new());
         run().expect("a sound file");
         assert_eq!(fs::metadata(&new).expect("a file").permissions().mode() & 0o777, 0o600);
         let error = run().expect_err("it exists").to_string();

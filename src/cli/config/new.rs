@@ -6,17 +6,17 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 
-use crate::cli::secret::draw;
+use crate::cli::secret::generate_secret;
 
 const TEMPLATE: &str = include_str!("template.toml");
 
 pub(super) fn new(file: Option<&Path>, out: &mut dyn Write) -> anyhow::Result<()> {
     let mut text = TEMPLATE.to_owned();
-    for place in ["@SECRET@", "@TOKEN_KEY@", "@API_KEY@"] {
-        text = text.replace(place, &draw()?);
+    for placeholder in ["@SECRET@", "@TOKEN_KEY@", "@API_KEY@"] {
+        text = text.replace(placeholder, &generate_secret()?);
     }
     let Some(path) = file else { return Ok(out.write_all(text.as_bytes())?) };
-    create(path, &text)?;
+    create_private_file(path, &text)?;
     let path = path.display();
     writeln!(out, "{path} has fresh secrets, and only you can read it.")?;
     writeln!(out, "Start a node:         orbweb serve --config {path}")?;
@@ -29,7 +29,7 @@ pub(super) fn new(file: Option<&Path>, out: &mut dyn Write) -> anyhow::Result<()
 }
 
 /// Writes a new file that only its owner can read.
-pub(super) fn create(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(super) fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
         bail!("{} exists, and its secrets may be in use: name another file", path.display());

@@ -9,35 +9,35 @@ use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
-use super::plan::Planned;
+use super::plan::NodePlan;
 use crate::cli::target::ApiClient;
-use crate::config::knobs::ENV_PREFIX;
+use crate::config::settings::ENV_PREFIX;
 
 /// How long a node may take until it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between two checks whether a node is ready.
-const READY_PAUSE: Duration = Duration::from_millis(50);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Bytes of a log that are shown when a node fails.
 const LOG_TAIL_BYTES: usize = 2000;
 
 /// The data that all nodes of a demo share.
 pub(super) struct DemoSetup {
-    pub(super) all: Vec<Planned>,
-    pub(super) folder: PathBuf,
+    pub(super) plans: Vec<NodePlan>,
+    pub(super) log_dir: PathBuf,
     pub(super) secret: String,
     pub(super) api_key: String,
 }
 
 /// A node of the demo.
 pub(super) struct DemoNode {
-    pub(super) plan: Planned,
+    pub(super) plan: NodePlan,
     child: Option<Child>,
     /// When to start it again after it was killed.
     pub(super) restart_at: Option<Instant>,
 }
 
 impl DemoNode {
-    pub(super) fn new(plan: Planned) -> Self {
+    pub(super) fn new(plan: NodePlan) -> Self {
         Self { plan, child: None, restart_at: None }
     }
 
@@ -46,19 +46,19 @@ impl DemoNode {
     }
 
     /// Starts the process. Its standard input is a pipe that ends with this process.
-    pub(super) fn start(&mut self, shared: &DemoSetup) -> anyhow::Result<()> {
+    pub(super) fn start(&mut self, setup: &DemoSetup) -> anyhow::Result<()> {
         let program = std::env::current_exe().context("cannot find the program itself")?;
-        let log = File::options().create(true).append(true).open(self.log(shared))?;
+        let log = File::options().create(true).append(true).open(self.log_path(setup))?;
         let mut command = Command::new(&program);
-        command.args(self.plan.arguments(&shared.all));
+        command.args(self.plan.arguments(&setup.plans));
         // The operator's own configuration is meant for other nodes.
         for (name, _) in std::env::vars_os() {
-            let kept = name == "ORBWEB_LOG_LEVEL";
-            if name.to_string_lossy().starts_with(ENV_PREFIX) && !kept {
+            let keep = name == "ORBWEB_LOG_LEVEL";
+            if name.to_string_lossy().starts_with(ENV_PREFIX) && !keep {
                 command.env_remove(name);
             }
         }
-        command.env("ORBWEB_SECRET", &shared.secret).env("ORBWEB_API_KEYS", &shared.api_key);
+        command.env("ORBWEB_SECRET", &setup.secret).env("ORBWEB_API_KEYS", &setup.api_key);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn();
         self.child = Some(child.with_context(|| format!("cannot start {}", program.display()))?);
@@ -66,7 +66,7 @@ impl DemoNode {
         Ok(())
     }
 
-    pub(super) fn alive(&self) -> bool {
+    pub(super) fn is_alive(&self) -> bool {
         self.child.is_some()
     }
 
@@ -87,37 +87,37 @@ impl DemoNode {
     }
 
     /// The exit status if the process has ended by itself; returned once.
-    pub(super) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(super) fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         Some(status)
     }
 
-    pub(super) fn log(&self, shared: &DemoSetup) -> PathBuf {
-        shared.folder.join(format!("{}.log", self.plan.name))
+    pub(super) fn log_path(&self, setup: &DemoSetup) -> PathBuf {
+        setup.log_dir.join(format!("{}.log", self.plan.name))
     }
 
     /// The end of its log.
-    pub(super) fn last_words(&self, shared: &DemoSetup) -> String {
-        let log = std::fs::read(self.log(shared)).unwrap_or_default();
+    pub(super) fn log_tail(&self, setup: &DemoSetup) -> String {
+        let log = std::fs::read(self.log_path(setup)).unwrap_or_default();
         let tail = &log[log.len().saturating_sub(LOG_TAIL_BYTES)..];
         String::from_utf8_lossy(tail).trim_end().to_owned()
     }
 }
 
 /// Waits until the node at a URL is ready. Returns how long that took, or `None` if it took too long.
-pub(super) async fn until_ready(url: String) -> Option<Duration> {
-    let begin = Instant::now();
-    while begin.elapsed() < READY_TIMEOUT {
+pub(super) async fn wait_until_ready(url: String) -> Option<Duration> {
+    let started_at = Instant::now();
+    while started_at.elapsed() < READY_TIMEOUT {
         let url = url.clone();
-        let asked = tokio::task::spawn_blocking(move || ApiClient::new(&url, None)?.readiness());
-        if let Ok(Ok(readiness)) = asked.await
+        let request = tokio::task::spawn_blocking(move || ApiClient::new(&url, None)?.readiness());
+        if let Ok(Ok(readiness)) = request.await
             && readiness.ready
         {
-            return Some(begin.elapsed());
+            return Some(started_at.elapsed());
         }
         // Polling, because a node tells nobody that it has become ready.
-        sleep(READY_PAUSE).await;
+        sleep(READY_POLL_INTERVAL).await;
     }
     None
 }

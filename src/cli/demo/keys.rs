@@ -11,16 +11,17 @@ const KEYS_LEN: usize = 16;
 /// Key presses on standard input, until it ends. Dropping this restores the terminal.
 pub(in crate::cli) struct KeyPresses {
     presses: mpsc::Receiver<u8>,
-    before: Option<Termios>,
+    saved_termios: Option<Termios>,
 }
 
 impl KeyPresses {
     /// Starts to listen.
     pub(in crate::cli) fn listen() -> io::Result<Self> {
-        let before = if io::stdin().is_terminal() { Some(without_lines()?) } else { None };
+        let saved_termios =
+            if io::stdin().is_terminal() { Some(disable_line_buffering()?) } else { None };
         let (sender, presses) = mpsc::channel(KEYS_LEN);
         // Never joined: it hangs in a read until the process ends.
-        tasks::side_thread("keys", move || {
+        tasks::spawn_optional_thread("keys", move || {
             for key in io::stdin().lock().bytes() {
                 let Ok(key) = key else { return };
                 if sender.blocking_send(key).is_err() {
@@ -28,7 +29,7 @@ impl KeyPresses {
                 }
             }
         })?;
-        Ok(Self { presses, before })
+        Ok(Self { presses, saved_termios })
     }
 
     /// Waits for the next key; for ever if the input has ended. Cancel-safe.
@@ -42,18 +43,18 @@ impl KeyPresses {
 
 impl Drop for KeyPresses {
     fn drop(&mut self) {
-        if let Some(before) = &self.before {
+        if let Some(saved_termios) = &self.saved_termios {
             // Nothing is left to do if the terminal is gone.
-            let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, saved_termios);
         }
     }
 }
 
 /// Makes the terminal hand over each key at once and not print it. Ctrl-C stays a signal.
-fn without_lines() -> io::Result<Termios> {
-    let before = tcgetattr(io::stdin())?;
-    let mut modes = before.clone();
+fn disable_line_buffering() -> io::Result<Termios> {
+    let saved_termios = tcgetattr(io::stdin())?;
+    let mut modes = saved_termios.clone();
     modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
     tcsetattr(io::stdin(), OptionalActions::Now, &modes)?;
-    Ok(before)
+    Ok(saved_termios)
 }

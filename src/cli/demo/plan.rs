@@ -8,7 +8,7 @@ const FIRST_PORT: u16 = 8001;
 
 /// One node of the demo.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Planned {
+pub(super) struct NodePlan {
     /// Its name.
     pub(super) name: String,
     /// The address for clients.
@@ -18,27 +18,27 @@ pub(super) struct Planned {
 }
 
 /// Finds free ports on loopback for all nodes.
-pub(super) fn plan(nodes: u16) -> io::Result<Vec<Planned>> {
+pub(super) fn plan(nodes: u16) -> io::Result<Vec<NodePlan>> {
     // All ports are held until all are found, so that none is found twice.
-    let mut held = Vec::new();
+    let mut sockets = Vec::new();
     for number in 0..nodes {
         let clients = free_port(FIRST_PORT + number)?;
         let peers = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-        held.push((clients, peers));
+        sockets.push((clients, peers));
     }
-    let planned = held.iter().zip(1..).map(|((clients, peers), number)| {
+    let planned = sockets.iter().zip(1..).map(|((clients, peers), number)| {
         let (listen, mesh) = (clients.local_addr()?, peers.local_addr()?);
-        Ok(Planned { name: format!("demo-{number}"), listen, mesh })
+        Ok(NodePlan { name: format!("demo-{number}"), listen, mesh })
     });
     planned.collect()
 }
 
-fn free_port(wanted: u16) -> io::Result<TcpListener> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, wanted))
+fn free_port(preferred: u16) -> io::Result<TcpListener> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, preferred))
         .or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
 }
 
-impl Planned {
+impl NodePlan {
     /// The arguments for `orbweb`. Every node has all others as seeds, so that any of them may be killed.
     pub(super) fn arguments(&self, all: &[Self]) -> Vec<OsString> {
         let mut arguments: Vec<String> = vec!["serve".to_owned()];
@@ -70,7 +70,7 @@ mod tests {
     use crate::cli::Cli;
 
     #[test]
-    fn every_node_has_ports_of_its_own_and_all_others_as_seeds() {
+    fn every_node_has_its_own_ports_and_all_others_as_seeds() {
         let all = plan(3).expect("free ports on loopback");
         let addresses: BTreeSet<SocketAddr> =
             all.iter().flat_map(|node| [node.listen, node.mesh]).collect();
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_takes_the_arguments() {
+    fn the_cli_accepts_the_generated_arguments() {
         let all = plan(1).expect("free ports on loopback");
         let arguments = [OsString::from("orbweb")].into_iter().chain(all[0].arguments(&all));
         let cli = Cli::try_parse_from(arguments).expect("flags that exist");

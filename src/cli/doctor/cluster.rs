@@ -6,56 +6,72 @@ use std::time::Duration;
 use humantime_serde::re::humantime::format_duration;
 
 use super::Diagnosis;
-use crate::api::{Checkup, ClosedPorts, ClosedWay, NodeReport, NodeState, ServingState};
-use crate::cli::cluster_faults::{BEHIND_S, missing_values};
+use crate::api::{BlockedPath, ClosedPorts, Diagnostics, NodeReport, NodeState, ServingState};
+use crate::cli::cluster_problems::{DISK_LAG_MAX_S, missing_values};
 
 /// Clocks that differ by more make tokens end early or late.
-const CLOCKS_MS: u64 = 2_000;
+const CLOCK_SKEW_MAX_MS: u64 = 2_000;
 /// A certificate that ends sooner is a fault: by then an operator should have renewed it.
-const CERTIFICATE_S: i64 = 7 * 86_400;
+const CERTIFICATE_VALIDITY_MIN_S: i64 = 7 * 86_400;
 /// Bytes of UDP packets that every usual path carries. A link finds that out within its first second.
-const PACKET_BYTES: u16 = 1_252;
+const PACKET_BYTES_MIN: u16 = 1_252;
 
 /// One rule.
 pub(super) struct Check {
-    pub(super) about: &'static str,
+    pub(super) topic: &'static str,
     /// Printed if the rule finds nothing.
-    pub(super) sound: &'static str,
-    pub(super) find: fn(&[NodeReport]) -> Vec<Diagnosis>,
+    pub(super) ok_message: &'static str,
+    pub(super) run: fn(&[NodeReport]) -> Vec<Diagnosis>,
 }
 
 /// All rules, the gravest first.
 pub(super) const CHECKS: &[Check] = &[
-    Check { about: "nodes", sound: "all answer and serve", find: nodes },
-    Check { about: "values", sound: "no slot misses its replicas", find: values },
-    Check { about: "links", sound: "every node reaches every other", find: links },
-    Check { about: "lifelines", sound: "TCP gets through, too", find: lifelines },
+    Check { topic: "nodes", ok_message: "all answer and serve", run: check_nodes },
+    Check { topic: "values", ok_message: "no slot misses its replicas", run: check_values },
+    Check { topic: "links", ok_message: "every node reaches every other", run: check_links },
     Check {
-        about: "path size",
-        sound: "the network carries packets of the usual size",
-        find: paths,
+        topic: "lifelines",
+        ok_message: "TCP gets through, too",
+        run: check_liveness_connections,
     },
-    Check { about: "clocks", sound: "they agree", find: clocks },
-    Check { about: "certificates", sound: "none ends soon", find: certificates },
-    Check { about: "open files", sound: "there are enough for all clients", find: files },
-    Check { about: "settings", sound: "all nodes have the same where they must", find: settings },
-    Check { about: "copies", sound: "everything is held by enough nodes", find: copies },
-    Check { about: "disks", sound: "they are written, where there are any", find: disks },
-    Check { about: "versions", sound: "all nodes run the same", find: versions },
+    Check {
+        topic: "path size",
+        ok_message: "the network carries packets of the usual size",
+        run: check_path_mtu,
+    },
+    Check { topic: "clocks", ok_message: "they agree", run: check_clocks },
+    Check { topic: "certificates", ok_message: "none ends soon", run: check_certificates },
+    Check {
+        topic: "open files",
+        ok_message: "there are enough for all clients",
+        run: check_open_files,
+    },
+    Check {
+        topic: "settings",
+        ok_message: "all nodes have the same where they must",
+        run: check_settings,
+    },
+    Check {
+        topic: "copies",
+        ok_message: "everything is held by enough nodes",
+        run: check_replication,
+    },
+    Check { topic: "disks", ok_message: "they are written, where there are any", run: check_disks },
+    Check { topic: "versions", ok_message: "all nodes run the same", run: check_versions },
 ];
 
 /// The nodes that tell more of themselves than earlier versions do.
-fn checked(nodes: &[NodeReport]) -> impl Iterator<Item = (&NodeReport, &Checkup)> {
+fn with_diagnostics(nodes: &[NodeReport]) -> impl Iterator<Item = (&NodeReport, &Diagnostics)> {
     nodes.iter().filter_map(|node| Some((node, node.checkup.as_deref()?)))
 }
 
-fn nodes(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let asked = nodes.first().map(|node| node.name.to_string()).unwrap_or_default();
-    let fault = |node: &NodeReport| {
+fn check_nodes(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let queried_node = nodes.first().map(|node| node.name.to_string()).unwrap_or_default();
+    let problem = |node: &NodeReport| {
         let name = &node.name;
         match (node.state, node.serving) {
             (NodeState::Silent, _) => Some(Diagnosis::new(
-                format!("{name} doesn't answer {asked}"),
+                format!("{name} doesn't answer {queried_node}"),
                 "look whether its process runs and has CPU; its log says more",
             )),
             (_, ServingState::No) => Some(Diagnosis::new(
@@ -65,209 +81,217 @@ fn nodes(nodes: &[NodeReport]) -> Vec<Diagnosis> {
             _ => None,
         }
     };
-    nodes.iter().filter_map(fault).collect()
+    nodes.iter().filter_map(problem).collect()
 }
 
-fn values(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    missing_values(nodes).map(|(what, remedy)| Diagnosis::new(what, remedy)).collect()
+fn check_values(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    missing_values(nodes).map(|(description, remedy)| Diagnosis::new(description, remedy)).collect()
 }
 
 /// Two nodes need one link, whichever of them has dialled.
-fn links(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let mut found = Vec::new();
-    let all: Vec<_> = checked(nodes).collect();
-    for (at, (one, theirs)) in all.iter().enumerate() {
-        for (other, _) in &all[at + 1..] {
-            if theirs.links.iter().any(|link| link.to == other.name) {
+fn check_links(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let mut problems = Vec::new();
+    let all: Vec<_> = with_diagnostics(nodes).collect();
+    for (index, (one, own_diagnostics)) in all.iter().enumerate() {
+        for (other, _) in &all[index + 1..] {
+            if own_diagnostics.links.iter().any(|link| link.to == other.name) {
                 continue;
             }
             let address = |node: &NodeReport| node.link_address.clone().unwrap_or_default();
-            found.push(Diagnosis::new(
+            problems.push(Diagnosis::new(
                 format!("{} and {} don't reach each other", one.name, other.name),
                 format!("open UDP between {} and {}, both ways", address(one), address(other)),
             ));
         }
     }
-    for (node, checkup) in all {
-        for unreached in &checkup.unreached {
-            let (what, remedy) = unreached.split_once("; ").unwrap_or((unreached, "read its log"));
-            found.push(Diagnosis::new(format!("seen from {}: {what}", node.name), remedy));
+    for (node, diagnostics) in all {
+        for unreachable in &diagnostics.unreached {
+            let (description, remedy) =
+                unreachable.split_once("; ").unwrap_or((unreachable, "read its log"));
+            problems
+                .push(Diagnosis::new(format!("seen from {}: {description}", node.name), remedy));
         }
     }
-    found
+    problems
 }
 
 /// A link that exists may hide that only one side can make it.
-pub(super) fn ports(ports: &ClosedPorts) -> Vec<Diagnosis> {
-    let fault = |ClosedWay { from, to, address }: &ClosedWay| {
+pub(super) fn check_ports(ports: &ClosedPorts) -> Vec<Diagnosis> {
+    let problem = |BlockedPath { from, to, address }: &BlockedPath| {
         Diagnosis::new(
             format!("{from} can't begin a connection to {to} by UDP, at {address}"),
             format!("let the firewall of {to} take new UDP packets from {from}, not only answers"),
         )
     };
-    ports.closed.iter().map(fault).collect()
+    ports.closed.iter().map(problem).collect()
 }
 
-fn lifelines(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let lacking =
-        checked(nodes).filter(|(node, checkup)| checkup.lifelines < u64::from(node.links));
-    let fault = |(node, checkup): (&NodeReport, &Checkup)| {
-        let (name, links, lifelines) = (&node.name, node.links, checkup.lifelines);
+fn check_liveness_connections(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let affected = with_diagnostics(nodes)
+        .filter(|(node, diagnostics)| diagnostics.lifelines < u64::from(node.links));
+    let problem = |(node, diagnostics): (&NodeReport, &Diagnostics)| {
+        let (name, links, liveness_connections) = (&node.name, node.links, diagnostics.lifelines);
         Diagnosis::new(
             format!(
-                "{name} has links to {links} nodes and TCP connections to {lifelines}: it notices some deaths late"
+                "{name} has links to {links} nodes and TCP connections to {liveness_connections}: it notices some deaths late"
             ),
             "open TCP at the port of `mesh_listen`, too, both ways",
         )
     };
-    lacking.map(fault).collect()
+    affected.map(problem).collect()
 }
 
-fn paths(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let mut found = Vec::new();
-    for (node, checkup) in checked(nodes) {
-        for link in checkup.links.iter().filter(|link| link.packet_bytes < PACKET_BYTES) {
-            found.push(Diagnosis::new(
+fn check_path_mtu(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let mut problems = Vec::new();
+    for (node, diagnostics) in with_diagnostics(nodes) {
+        for link in diagnostics.links.iter().filter(|link| link.packet_bytes < PACKET_BYTES_MIN) {
+            problems.push(Diagnosis::new(
                 format!("from {} to {} only packets of {} bytes get through", node.name, link.to, link.packet_bytes),
                 "give the tunnel or VPN between them an MTU of at least 1280; until then, links take more CPU",
             ));
         }
     }
-    found
+    problems
 }
 
 /// Compares each clock with that of the node that was asked.
-fn clocks(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let asked = nodes.first().map(|node| node.name.to_string()).unwrap_or_default();
-    let fault = |(node, checkup): (&NodeReport, &Checkup)| {
-        let (theirs, ours) = (checkup.clock_ms, checkup.heard_ms?);
-        let differs = theirs.abs_diff(ours);
-        let word = if theirs > ours { "ahead of" } else { "behind" };
-        let by = format_duration(Duration::from_secs(differs / 1_000));
-        (differs > CLOCKS_MS).then(|| {
+fn check_clocks(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let queried_node = nodes.first().map(|node| node.name.to_string()).unwrap_or_default();
+    let problem = |(node, diagnostics): (&NodeReport, &Diagnostics)| {
+        let (theirs, ours) = (diagnostics.clock_ms, diagnostics.heard_ms?);
+        let skew_ms = theirs.abs_diff(ours);
+        let direction = if theirs > ours { "ahead of" } else { "behind" };
+        let skew = format_duration(Duration::from_secs(skew_ms / 1_000));
+        (skew_ms > CLOCK_SKEW_MAX_MS).then(|| {
             Diagnosis::new(
-                format!("the clock of {} is {by} {word} that of {asked}", node.name),
+                format!("the clock of {} is {skew} {direction} that of {queried_node}", node.name),
                 "let NTP set both, such as by `timedatectl set-ntp true`: tokens and certificates go by them",
             )
         })
     };
-    checked(nodes).filter_map(fault).collect()
+    with_diagnostics(nodes).filter_map(problem).collect()
 }
 
-fn certificates(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let mut found = Vec::new();
-    for (node, checkup) in checked(nodes) {
-        for (certificate, left) in
-            checkup.certificates.iter().filter(|(_, left)| **left < CERTIFICATE_S)
+fn check_certificates(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let mut problems = Vec::new();
+    for (node, diagnostics) in with_diagnostics(nodes) {
+        for (certificate, seconds_left) in diagnostics
+            .certificates
+            .iter()
+            .filter(|(_, seconds_left)| **seconds_left < CERTIFICATE_VALIDITY_MIN_S)
         {
-            let when = match u64::try_from(*left) {
-                Ok(left) => {
-                    format!("ends in {}", format_duration(Duration::from_secs(left / 60 * 60)))
+            let when = match u64::try_from(*seconds_left) {
+                Ok(seconds_left) => {
+                    format!(
+                        "ends in {}",
+                        format_duration(Duration::from_secs(seconds_left / 60 * 60))
+                    )
                 }
                 Err(_) => "has ended".to_owned(),
             };
-            found.push(Diagnosis::new(
+            problems.push(Diagnosis::new(
                 format!("the certificate {certificate} of {} {when}", node.name),
                 "renew it in its file; the node reads it again without a restart",
             ));
         }
     }
-    found
+    problems
 }
 
-fn files(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let short =
-        checked(nodes).filter(|(_, checkup)| checkup.clients_reachable < checkup.clients_max);
-    let fault = |(node, Checkup { clients_max, clients_reachable, .. }): (
-        &NodeReport,
-        &Checkup,
-    )| {
+fn check_open_files(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let affected = with_diagnostics(nodes)
+        .filter(|(_, diagnostics)| diagnostics.clients_reachable < diagnostics.clients_max);
+    let problem = |(
+        node,
+        Diagnostics { clients_max, clients_reachable: clients_effective_max, .. },
+    ): (&NodeReport, &Diagnostics)| {
         Diagnosis::new(
             format!(
-                "{} has files for {clients_reachable} clients, and `client.connections_max` is {clients_max}",
+                "{} has files for {clients_effective_max} clients, and `client.connections_max` is {clients_max}",
                 node.name
             ),
             "raise the hard limit of open files (LimitNOFILE, --ulimit nofile, ulimit -Hn), or lower the setting",
         )
     };
-    short.map(fault).collect()
+    affected.map(problem).collect()
 }
 
 /// Compares the fingerprints of settings. They are made with the cluster's secret, so while that is being replaced, no
 /// other difference means anything.
-fn settings(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let all: Vec<_> = checked(nodes).collect();
+fn check_settings(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let all: Vec<_> = with_diagnostics(nodes).collect();
     let tables: BTreeSet<&String> =
-        all.iter().flat_map(|(_, checkup)| checkup.settings.keys()).collect();
+        all.iter().flat_map(|(_, diagnostics)| diagnostics.settings.keys()).collect();
     let differing = |table: &&String| {
         let mut groups: BTreeMap<Option<&String>, Vec<String>> = BTreeMap::new();
-        for (node, checkup) in &all {
-            groups.entry(checkup.settings.get(*table)).or_default().push(node.name.to_string());
+        for (node, diagnostics) in &all {
+            groups.entry(diagnostics.settings.get(*table)).or_default().push(node.name.to_string());
         }
         let groups: Vec<String> = groups.into_values().map(|names| names.join(", ")).collect();
         (groups.len() > 1).then(|| ((*table).clone(), groups.join(" / ")))
     };
-    let found: BTreeMap<String, String> = tables.iter().filter_map(differing).collect();
-    if let Some(groups) = found.get("secret") {
-        let what = format!("nodes have different secrets: {groups}");
+    let mismatches: BTreeMap<String, String> = tables.iter().filter_map(differing).collect();
+    if let Some(groups) = mismatches.get("secret") {
+        let description = format!("nodes have different secrets: {groups}");
         return vec![Diagnosis::new(
-            what,
+            description,
             "end the replacement of the secret, then run this again",
         )];
     }
-    let fault = |(table, groups)| {
+    let problem = |(table, groups)| {
         Diagnosis::new(
             format!("`{table}` differs between nodes: {groups}"),
             "compare `orbweb config show` on both, give them the same, and reload (SIGHUP)",
         )
     };
-    found.into_iter().map(fault).collect()
+    mismatches.into_iter().map(problem).collect()
 }
 
-fn copies(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let mut found = Vec::new();
+fn check_replication(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let mut problems = Vec::new();
     for node in nodes {
-        let (name, short, astray) = (&node.name, node.slots_under_replicated, node.slots_astray);
-        if short > 0 {
+        let (name, under_replicated, orphaned) =
+            (&node.name, node.slots_under_replicated, node.slots_astray);
+        if under_replicated > 0 {
             let remedy = match node.slots_unrepaired {
                 0 => "start more nodes: there are fewer than `copies` says",
                 _ => {
                     "wait: they are being made. If it takes minutes, look at the load of the nodes"
                 }
             };
-            found.push(Diagnosis::new(
-                format!("{short} slots of {name} have too few copies"),
+            problems.push(Diagnosis::new(
+                format!("{under_replicated} slots of {name} have too few copies"),
                 remedy,
             ));
         }
-        if astray > 0 {
-            let what = format!("{name} may hold the only copy of data in {astray} slots");
-            found.push(Diagnosis::new(what, "don't stop this node before that is over"));
+        if orphaned > 0 {
+            let description = format!("{name} may hold the only copy of data in {orphaned} slots");
+            problems.push(Diagnosis::new(description, "don't stop this node before that is over"));
         }
     }
-    let numbers: BTreeSet<u32> = nodes.iter().filter_map(|node| node.copies_set).collect();
-    if numbers.len() > 1 {
-        let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
-        found.push(Diagnosis::new(
-            format!("nodes are set to different `copies`: {}", numbers.join(", ")),
+    let factors: BTreeSet<u32> = nodes.iter().filter_map(|node| node.copies_set).collect();
+    if factors.len() > 1 {
+        let factors: Vec<String> = factors.iter().map(u32::to_string).collect();
+        problems.push(Diagnosis::new(
+            format!("nodes are set to different `copies`: {}", factors.join(", ")),
             "give all the same number, one after the other; until then the least holds",
         ));
     }
-    found
+    problems
 }
 
-fn disks(nodes: &[NodeReport]) -> Vec<Diagnosis> {
-    let fault = |node: &NodeReport| {
-        let seconds = node.data_behind_s.filter(|seconds| *seconds >= BEHIND_S)?;
+fn check_disks(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+    let problem = |node: &NodeReport| {
+        let seconds = node.data_behind_s.filter(|seconds| *seconds >= DISK_LAG_MAX_S)?;
         Some(Diagnosis::new(
             format!("{} has written nothing to `data_dir` for {seconds} s", node.name),
             "free or replace the disk: the log event `data.failed` names the cause",
         ))
     };
-    nodes.iter().filter_map(fault).collect()
+    nodes.iter().filter_map(problem).collect()
 }
 
-fn versions(nodes: &[NodeReport]) -> Vec<Diagnosis> {
+fn check_versions(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| node.state != NodeState::Silent) {
         let version = match node.checkup {
@@ -279,8 +303,9 @@ fn versions(nodes: &[NodeReport]) -> Vec<Diagnosis> {
     if versions.len() < 2 {
         return Vec::new();
     }
-    let each =
+    let groups =
         versions.into_iter().map(|(version, names)| format!("{version}: {}", names.join(", ")));
-    let what = format!("nodes run different versions: {}", each.collect::<Vec<_>>().join(" / "));
-    vec![Diagnosis::new(what, "finish the upgrade: new features need all nodes")]
+    let description =
+        format!("nodes run different versions: {}", groups.collect::<Vec<_>>().join(" / "));
+    vec![Diagnosis::new(description, "finish the upgrade: new features need all nodes")]
 }

@@ -6,22 +6,22 @@ use std::os::unix::fs::PermissionsExt as _;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, date_time_ymd};
 use tempfile::TempDir;
 
-use super::authority::Authority;
+use super::ca::TestCa;
 use super::*;
-use crate::data_dir::Folder;
+use crate::data_dir::DataDir;
 
 /// Writes a new configuration into a folder, and returns its path.
-fn new_file(folder: &TempDir) -> String {
-    let path = folder.path().join("orbweb.toml").to_str().expect("UTF-8").to_owned();
-    let (_, said) = orbweb(&format!("config new {path}")).expect("a file");
-    assert!(said.contains(&format!("orbweb serve --config {path}\n")), "{said}");
+fn new_file(dir: &TempDir) -> String {
+    let path = dir.path().join("orbweb.toml").to_str().expect("UTF-8").to_owned();
+    let (_, output) = orbweb(&format!("config new {path}")).expect("a file");
+    assert!(output.contains(&format!("orbweb serve --config {path}\n")), "{output}");
     path
 }
 
 #[test]
-fn a_new_configuration_works_as_it_is() {
-    let folder = TempDir::new().expect("a folder");
-    let path = new_file(&folder);
+fn a_new_configuration_works_unchanged() {
+    let dir = TempDir::new().expect("a folder");
+    let path = new_file(&dir);
     assert_eq!(fs::metadata(&path).expect("a file").permissions().mode() & 0o777, 0o600);
     let (_, checked) = orbweb(&format!("config check {path}")).expect("a sound file");
     assert_eq!(checked, format!("{path} is sound\n"));
@@ -34,14 +34,14 @@ fn a_new_configuration_works_as_it_is() {
 }
 
 #[test]
-fn what_a_new_configuration_suggests_is_sound() {
+fn the_commented_out_settings_of_a_new_configuration_are_valid() {
     let (_, text) = orbweb("config new").expect("a text");
     let is_key = |line: &str| line.split_once(" = ").is_some_and(|(key, _)| !key.contains(' '));
     let suggested = text.lines().map(|line| match line.strip_prefix("# ") {
         Some(rest) if is_key(rest) => rest,
         _ => line,
     });
-    let all = file(&suggested.collect::<Vec<_>>().join("\n"));
+    let all = temp_file(&suggested.collect::<Vec<_>>().join("\n"));
     let path = all.path().display().to_string();
     let (_, shown) = orbweb(&format!("config show --config {path}")).expect("sound settings");
     for key in ["join", "listen", "copies", "allowed_origins"] {
@@ -52,8 +52,8 @@ fn what_a_new_configuration_suggests_is_sound() {
 
 #[test]
 fn a_file_that_exists_is_never_overwritten() {
-    let folder = TempDir::new().expect("a folder");
-    let path = new_file(&folder);
+    let dir = TempDir::new().expect("a folder");
+    let path = new_file(&dir);
     let before = fs::read(&path).expect("a file");
     let error = orbweb(&format!("config new {path}")).expect_err("it exists");
     assert!(error.starts_with(&format!("{path} exists")), "{error}");
@@ -63,30 +63,30 @@ fn a_file_that_exists_is_never_overwritten() {
 }
 
 #[test]
-fn config_check_judges_the_file_alone() {
-    let sound = file("copies = 3\n[client]\nallow_anonymous = true");
-    let path = sound.path().display();
-    let told = orbweb_in(&[("ORBWEB_COPIES", "9")], &format!("config check {path}"));
-    assert_eq!(told.expect("sound"), (ExitCode::SUCCESS, format!("{path} is sound\n")));
-    let unsound = file("copies = 9");
-    let error = orbweb(&format!("config check {}", unsound.path().display())).expect_err("unsound");
+fn config_check_of_a_file_ignores_the_environment() {
+    let valid = temp_file("copies = 3\n[client]\nallow_anonymous = true");
+    let path = valid.path().display();
+    let output = orbweb_with_env(&[("ORBWEB_COPIES", "9")], &format!("config check {path}"));
+    assert_eq!(output.expect("sound"), (ExitCode::SUCCESS, format!("{path} is sound\n")));
+    let invalid = temp_file("copies = 9");
+    let error = orbweb(&format!("config check {}", invalid.path().display())).expect_err("unsound");
     assert!(error.contains("`copies` is 9"), "{error}");
     let error = orbweb("config check /nonexistent").expect_err("no file");
     assert!(error.contains("cannot read the configuration file /nonexistent"), "{error}");
 }
 
 #[test]
-fn config_check_without_a_file_judges_what_serve_would_use() {
-    let given = [("ORBWEB_CLIENT_ALLOW_ANONYMOUS", "1"), ("ORBWEB_COPIS", "3")];
-    let (_, text) = orbweb_in(&given, "config check --copies 3").expect("sound");
+fn config_check_without_a_file_checks_what_serve_would_use() {
+    let variables = [("ORBWEB_CLIENT_ALLOW_ANONYMOUS", "1"), ("ORBWEB_COPIS", "3")];
+    let (_, text) = orbweb_with_env(&variables, "config check --copies 3").expect("sound");
     assert_eq!(
         text,
         "warning: the variable ORBWEB_COPIS sets nothing; did you mean ORBWEB_COPIES?\n\
          the configuration is sound\n"
     );
-    let error = orbweb_in(&[("ORBWEB_COPIES", "9")], "config check").expect_err("unsound");
+    let error = orbweb_with_env(&[("ORBWEB_COPIES", "9")], "config check").expect_err("unsound");
     assert!(error.contains("environment ORBWEB_COPIES"), "{error}");
-    let empty = file("");
+    let empty = temp_file("");
     let path = empty.path().display();
     let error = orbweb(&format!("config check {path} --copies 9")).expect_err("unsound");
     assert!(error.contains("`copies` is \"9\" (flag --copies)"), "{error}");
@@ -101,42 +101,43 @@ fn config_check_finds_what_serve_would_refuse() {
         missing.contains("cannot use /nonexistent/secret, which `secret_file` names"),
         "{missing}"
     );
-    let shown = "[token]\nhmac_secret = \"at least 32 bytes, shared with whoever issues tokens\"";
-    let shown = file(shown);
-    let path = shown.path().display();
+    let known_secret =
+        "[token]\nhmac_secret = \"at least 32 bytes, shared with whoever issues tokens\"";
+    let known_secret = temp_file(known_secret);
+    let path = known_secret.path().display();
     let error = orbweb(&format!("config check {path}")).expect_err("a published secret");
     assert!(error.starts_with(&format!("{path} has secrets that everybody knows")), "{error}");
 }
 
 #[test]
-fn config_check_leaves_data_as_it_is() {
-    let folder = TempDir::new().expect("a folder");
-    let data = folder.path().join("data");
-    let wanted = file(&format!("data_dir = {data:?}\n[client]\nallow_anonymous = true"));
-    let check = || orbweb(&format!("config check {}", wanted.path().display()));
+fn config_check_does_not_modify_the_data_directory() {
+    let dir = TempDir::new().expect("a folder");
+    let data = dir.path().join("data");
+    let config_file = temp_file(&format!("data_dir = {data:?}\n[client]\nallow_anonymous = true"));
+    let check = || orbweb(&format!("config check {}", config_file.path().display()));
     check().expect("sound: a node makes the folder");
     assert!(!data.exists());
     // A node runs with this configuration.
-    let _taken = Folder::open(&data).expect("a folder");
+    let _locked = DataDir::open(&data).expect("a folder");
     check().expect("sound");
-    let left: Vec<_> =
+    let entries: Vec<_> =
         fs::read_dir(&data).expect("a folder").map(|it| it.expect("a file").file_name()).collect();
-    assert_eq!(left, ["lock"]);
-    let file = file(&format!("data_dir = {:?}", wanted.path()));
+    assert_eq!(entries, ["lock"]);
+    let file = temp_file(&format!("data_dir = {:?}", config_file.path()));
     let error = orbweb(&format!("config check {}", file.path().display())).expect_err("a file");
     assert!(error.contains("`data_dir` ") && error.contains("not a directory"), "{error}");
 }
 
 #[test]
-fn config_check_tries_certificates_as_a_node_does() {
-    let folder = TempDir::new().expect("a folder");
-    let secret = draw_secret();
-    let authority = Authority::new();
+fn config_check_validates_certificates_as_a_node_does() {
+    let dir = TempDir::new().expect("a folder");
+    let secret = new_secret();
+    let ca = TestCa::new();
     let files = |name: &str| {
-        let credentials = authority.credentials(name, true, &secret);
+        let credentials = ca.credentials(name, true, &secret);
         let pem = credentials.operator.expect("an operator's files");
         let write = |kind: &str, text: Vec<u8>| {
-            let path = folder.path().join(format!("{name}.{kind}"));
+            let path = dir.path().join(format!("{name}.{kind}"));
             fs::write(&path, text).expect("a writable folder");
             path.display().to_string()
         };
@@ -144,12 +145,12 @@ fn config_check_tries_certificates_as_a_node_does() {
     };
     let ([ca, cert, key], [_, _, other_key]) = (files("n1"), files("n2"));
     let check = |name: &str, key: &str| {
-        let secret = [("ORBWEB_SECRET", &*secret.reveal())];
+        let secret = [("ORBWEB_SECRET", &*secret.expose())];
         let tls = format!("--tls-ca {ca} --tls-cert {cert} --tls-key {key}");
-        orbweb_in(&secret, &format!("config check --dev --name {name} {tls}"))
+        orbweb_with_env(&secret, &format!("config check --dev --name {name} {tls}"))
     };
     assert!(check("n1", &key).expect("sound").1.ends_with("the configuration is sound\n"));
-    for (name, key, said) in [
+    for (name, key, expected) in [
         (
             "n1",
             &*other_key,
@@ -159,24 +160,24 @@ fn config_check_tries_certificates_as_a_node_does() {
         ("n1", "/nonexistent/key", "`tls.key`"),
     ] {
         let error = check(name, key).expect_err("unfit files");
-        assert!(error.contains(said), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 /// The exit code of a command that fails.
-fn code_of(environment: &[(&str, &str)], line: &str) -> ExitCode {
+fn exit_code_of_failure(environment: &[(&str, &str)], line: &str) -> ExitCode {
     let environment = environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
-    let around = Surroundings { environment: environment.collect(), host: "web-1".to_owned() };
-    let words = ["orbweb"].into_iter().chain(line.split_whitespace());
-    let cli = Cli::try_parse_from(words).expect("a command");
-    fail(&execute(cli, &around, &mut Vec::new()).expect_err("a fault"))
+    let env = ProcessEnv { environment: environment.collect(), hostname: "web-1".to_owned() };
+    let args = ["orbweb"].into_iter().chain(line.split_whitespace());
+    let cli = Cli::try_parse_from(args).expect("a command");
+    report_error(&execute(cli, &env, &mut Vec::new()).expect_err("a fault"))
 }
 
 #[test]
-fn config_check_finds_addresses_with_which_serve_would_refuse() {
-    let secret = draw_secret().reveal();
+fn config_check_finds_addresses_that_serve_would_refuse() {
+    let secret = new_secret().expose();
     let secret = [("ORBWEB_SECRET", &*secret)];
-    for (flags, said) in [
+    for (flags, expected) in [
         (
             "--mesh-listen 127.0.0.1 --join 198.51.100.2",
             "peers would be told 127.0.0.1:7400, which",
@@ -193,15 +194,15 @@ fn config_check_finds_addresses_with_which_serve_would_refuse() {
         ("--mesh-listen 198.51.100.1", "`mesh_listen`: this machine doesn't have the address"),
     ] {
         let line = format!("config check {flags}");
-        let error = orbweb_in(&secret, &line).expect_err(flags);
-        assert!(error.contains(said), "{error}");
-        assert_eq!(code_of(&secret, &line), ExitCode::from(EXIT_USAGE), "{flags}");
+        let error = orbweb_with_env(&secret, &line).expect_err(flags);
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(exit_code_of_failure(&secret, &line), ExitCode::from(EXIT_USAGE), "{flags}");
     }
 }
 
 #[test]
-fn config_check_works_beside_the_node_and_asks_nobody() {
-    let secret = draw_secret().reveal();
+fn config_check_works_while_the_ports_are_in_use_and_contacts_no_seed() {
+    let secret = new_secret().expose();
     let clients = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let peers = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let seed = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
@@ -210,17 +211,17 @@ fn config_check_works_beside_the_node_and_asks_nobody() {
     let line = format!(
         "config check --listen {clients} --mesh-listen {peers} --join {join} --join n2.invalid"
     );
-    let (_, text) = orbweb_in(&[("ORBWEB_SECRET", &*secret)], &line).expect("sound");
+    let (_, text) = orbweb_with_env(&[("ORBWEB_SECRET", &*secret)], &line).expect("sound");
     assert!(text.ends_with("the configuration is sound\n"), "{text}");
     seed.set_nonblocking(true).expect("a socket");
-    let heard = seed.recv(&mut [0; 1]).expect_err("silence");
-    assert_eq!(heard.kind(), io::ErrorKind::WouldBlock);
+    let error = seed.recv(&mut [0; 1]).expect_err("silence");
+    assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
 }
 
 #[test]
 fn config_check_warns_of_certificates_that_others_refuse() {
-    let folder = TempDir::new().expect("a folder");
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let dir = TempDir::new().expect("a folder");
+    let path = |name: &str| dir.path().join(name).display().to_string();
     let write = |name: &str, (from, until): (i32, i32)| {
         let key = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
         let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a host name");
@@ -239,13 +240,13 @@ fn config_check_warns_of_certificates_that_others_refuse() {
     write("old", (2019, 2020));
     write("early", (2998, 2999));
     write("good", (2019, 2999));
-    let secret = draw_secret().reveal();
+    let secret = new_secret().expose();
     let check = |ca: &str, own: &str| {
         let [ca, cert, key] = [ca, &format!("{own}.pem"), &format!("{own}.key")].map(path);
         let links = format!("--tls-ca {ca} --tls-cert {cert} --tls-key {key}");
         let clients = format!("--set client.tls.cert={cert} --set client.tls.key={key}");
         let line = format!("config check --dev {links} {clients}");
-        orbweb_in(&[("ORBWEB_SECRET", &*secret)], &line).expect("a node starts with it").1
+        orbweb_with_env(&[("ORBWEB_SECRET", &*secret)], &line).expect("a node starts with it").1
     };
     let expired = "the certificate expired on 2020-01-01 00:00 UTC";
     let text = check("old.pem", "old");
@@ -254,16 +255,16 @@ fn config_check_warns_of_certificates_that_others_refuse() {
     let text = check("early.pem", "early");
     assert_eq!(text.matches("the certificate is not valid before 2998-01-01").count(), 2, "{text}");
     let text = check("old.pem", "good");
-    let foreign = "`tls.cert`: the certificate comes from an authority that is not in `tls.ca`";
-    assert!(text.contains(foreign) && !text.contains("clients refuse"), "{text}");
+    let untrusted = "`tls.cert`: the certificate comes from an authority that is not in `tls.ca`";
+    assert!(text.contains(untrusted) && !text.contains("clients refuse"), "{text}");
     assert!(!check("good.pem", "good").contains("refuse"));
 }
 
 #[test]
-fn every_fault_of_the_configuration_has_its_exit_code() {
-    let (secret, junk) = (draw_secret().reveal(), file("junk"));
+fn every_configuration_error_gives_the_usage_exit_code() {
+    let (secret, junk) = (new_secret().expose(), temp_file("junk"));
     let junk = junk.path().display();
-    let wrong = [
+    let invalid = [
         format!("--tls-ca {junk} --tls-cert {junk} --tls-key {junk}"),
         "--tls-ca /nonexistent --tls-cert /nonexistent --tls-key /nonexistent".to_owned(),
         format!("--set client.tls.cert={junk} --set client.tls.key={junk}"),
@@ -271,24 +272,25 @@ fn every_fault_of_the_configuration_has_its_exit_code() {
         "--set copies=9".to_owned(),
         "--set copies".to_owned(),
     ];
-    for flags in wrong {
+    for flags in invalid {
         for command in ["serve", "config check"] {
-            let code = code_of(&[("ORBWEB_SECRET", &secret)], &format!("{command} {flags}"));
+            let code =
+                exit_code_of_failure(&[("ORBWEB_SECRET", &secret)], &format!("{command} {flags}"));
             assert_eq!(code, ExitCode::from(EXIT_USAGE), "{command} {flags}");
         }
     }
 }
 
-fn draw_secret() -> Secret {
+fn new_secret() -> Secret {
     let (_, text) = orbweb("secret").expect("a secret");
     Secret::parse(&text).expect("a fit one")
 }
 
 #[test]
-fn config_show_takes_all_layers_and_masks_secrets() {
+fn config_show_merges_all_layers_and_masks_secrets() {
     let secret = [("ORBWEB_SECRET", "hunter2-hunter2-hunter2")];
     let (_, text) =
-        orbweb_in(&secret, "config show --copies 3 --set namespaces.chat.presence=true")
+        orbweb_with_env(&secret, "config show --copies 3 --set namespaces.chat.presence=true")
             .expect("sound");
     for line in [
         "copies = 3 # flag --copies",

@@ -2,7 +2,7 @@
 use super::*;
 
 /// A report with what the node says of itself for the doctor.
-fn checked(name: &str, linked: &[&str]) -> Value {
+fn report_with_diagnostics(name: &str, linked: &[&str]) -> Value {
     let mut report = report(name, "up", "aa");
     let link = |to: &&str| json!({"to": to, "rtt_us": 200, "packet_bytes": 1452});
     report["data_behind_s"] = json!(0);
@@ -15,28 +15,32 @@ fn checked(name: &str, linked: &[&str]) -> Value {
 }
 
 /// The faults that the doctor finds in these nodes, without those of the configuration.
-fn faults(nodes: &[Value]) -> Vec<String> {
-    let asked = node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
+fn doctor_problems(nodes: &[Value]) -> Vec<String> {
+    let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
     let (code, text) =
-        orbweb(&format!("doctor --node {asked} --api-key right")).expect("an answer");
-    let faults: Vec<String> =
+        orbweb(&format!("doctor --node {address} --api-key right")).expect("an answer");
+    let problems: Vec<String> =
         text.lines().filter_map(|line| line.strip_prefix("FAULT  ")).map(str::to_owned).collect();
-    assert_eq!(text.matches("\n       -> ").count(), faults.len(), "each has a remedy: {text}");
-    assert_eq!(code == ExitCode::SUCCESS, faults.is_empty(), "{text}");
-    faults
+    assert_eq!(text.matches("\n       -> ").count(), problems.len(), "each has a remedy: {text}");
+    assert_eq!(code == ExitCode::SUCCESS, problems.is_empty(), "{text}");
+    problems
 }
 
-fn sound() -> [Value; 3] {
-    [checked("n1", &["n2", "n3"]), checked("n2", &["n1", "n3"]), checked("n3", &["n1", "n2"])]
+fn healthy_cluster() -> [Value; 3] {
+    [
+        report_with_diagnostics("n1", &["n2", "n3"]),
+        report_with_diagnostics("n2", &["n1", "n3"]),
+        report_with_diagnostics("n3", &["n1", "n2"]),
+    ]
 }
 
 #[test]
-fn a_sound_cluster_has_no_faults() {
-    assert_eq!(faults(&sound()), [""; 0]);
+fn a_healthy_cluster_has_no_problems() {
+    assert_eq!(doctor_problems(&healthy_cluster()), [""; 0]);
 }
 
 #[test]
-fn each_fault_is_named_with_the_node_that_has_it() {
+fn each_problem_is_reported_with_the_affected_node() {
     let cases: [(&str, Value, &str); 10] = [
         ("/state", "silent".into(), "nodes: n2 doesn't answer n1"),
         (
@@ -77,20 +81,24 @@ fn each_fault_is_named_with_the_node_that_has_it() {
             "versions: nodes run different versions: 0.1.0: n1, n3 / 0.2.0: n2",
         ),
     ];
-    for (field, value, fault) in cases {
-        let mut nodes = sound();
+    for (field, value, problem) in cases {
+        let mut nodes = healthy_cluster();
         *nodes[1].pointer_mut(field).expect(field) = value;
-        assert_eq!(faults(&nodes), [fault], "{field}");
+        assert_eq!(doctor_problems(&nodes), [problem], "{field}");
     }
 }
 
 #[test]
-fn nodes_that_do_not_reach_each_other_are_named_with_the_cause() {
-    let mut nodes = [checked("n1", &["n2"]), checked("n2", &["n1", "n3"]), checked("n3", &["n2"])];
-    let unreached = "10.0.0.3:7400 doesn't answer by UDP; open UDP port 7400";
-    nodes[0]["checkup"]["unreached"] = json!([unreached]);
+fn nodes_that_cannot_reach_each_other_are_reported_with_the_cause() {
+    let mut nodes = [
+        report_with_diagnostics("n1", &["n2"]),
+        report_with_diagnostics("n2", &["n1", "n3"]),
+        report_with_diagnostics("n3", &["n2"]),
+    ];
+    let unreachable = "10.0.0.3:7400 doesn't answer by UDP; open UDP port 7400";
+    nodes[0]["checkup"]["unreached"] = json!([unreachable]);
     assert_eq!(
-        faults(&nodes),
+        doctor_problems(&nodes),
         [
             "links: n1 and n3 don't reach each other",
             "links: seen from n1: 10.0.0.3:7400 doesn't answer by UDP"
@@ -99,37 +107,37 @@ fn nodes_that_do_not_reach_each_other_are_named_with_the_cause() {
 }
 
 #[test]
-fn a_port_that_takes_only_answers_is_named_with_its_direction() {
+fn a_one_way_firewall_rule_is_reported_with_its_direction() {
     let closed = json!([{"from": "n3", "to": "n1", "address": "10.0.0.1:7400"}]);
-    let asked = node(&[
+    let address = fake_node(&[
         ready(),
-        ("/api/status", 200, json!({"result": {"nodes": sound()}})),
+        ("/api/status", 200, json!({"result": {"nodes": healthy_cluster()}})),
         ("/api/closed_ports", 200, json!({"result": {"closed": closed}})),
     ]);
     let (code, text) =
-        orbweb(&format!("doctor --node {asked} --api-key right")).expect("an answer");
+        orbweb(&format!("doctor --node {address} --api-key right")).expect("an answer");
     assert_eq!(code, ExitCode::FAILURE);
-    let fault =
+    let problem =
         "FAULT  ports: n3 can't begin a connection to n1 by UDP, at 10.0.0.1:7400\n       -> let";
-    assert!(text.contains(fault) && text.contains("1 fault found"), "{text}");
+    assert!(text.contains(problem) && text.contains("1 fault found"), "{text}");
 }
 
 #[test]
-fn while_the_secret_is_replaced_other_settings_are_not_compared() {
-    let mut nodes = sound();
+fn other_settings_are_not_compared_during_a_secret_rotation() {
+    let mut nodes = healthy_cluster();
     nodes[2]["checkup"]["settings"] = json!({"secret": "5f", "token": "aa"});
-    assert_eq!(faults(&nodes), ["settings: nodes have different secrets: n1, n2 / n3"]);
+    assert_eq!(doctor_problems(&nodes), ["settings: nodes have different secrets: n1, n2 / n3"]);
 }
 
 #[test]
 fn the_doctor_checks_the_configuration_without_a_node() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("bound");
-    let config = file(&format!("listen = \"{free}\"\n[channels]\nhistory_size = 5\n"));
+    let config = temp_file(&format!("listen = \"{free}\"\n[channels]\nhistory_size = 5\n"));
     let (code, text) =
         orbweb(&format!("doctor --config {}", config.path().display())).expect("a diagnosis");
     assert_eq!(code, ExitCode::FAILURE);
     assert!(text.starts_with("FAULT  configuration: ") && text.contains("history_ttl"), "{text}");
-    let config = file(&format!("listen = \"{free}\"\n[client]\nallow_anonymous = true\n"));
+    let config = temp_file(&format!("listen = \"{free}\"\n[client]\nallow_anonymous = true\n"));
     let (_, text) =
         orbweb(&format!("doctor --config {}", config.path().display())).expect("a diagnosis");
     assert!(
@@ -140,10 +148,13 @@ fn the_doctor_checks_the_configuration_without_a_node() {
 
 #[test]
 fn a_message_is_json_or_plain_text() {
-    let asked =
-        node(&[("/api/publish", 200, json!({"result": {"offset": 7, "epoch": "x", "copies": 2}}))]);
+    let address = fake_node(&[(
+        "/api/publish",
+        200,
+        json!({"result": {"offset": 7, "epoch": "x", "copies": 2}}),
+    )]);
     let publish =
-        |data: &str| orbweb(&format!("publish chat:a {data} --node {asked} --api-key right"));
+        |data: &str| orbweb(&format!("publish chat:a {data} --node {address} --api-key right"));
     for data in ["hello", "{\"a\":1}", "-5"] {
         let (_, text) = publish(data).expect("published");
         assert_eq!(text, "published to chat:a at offset 7, held by 2 nodes\n");
@@ -153,10 +164,10 @@ fn a_message_is_json_or_plain_text() {
 }
 
 #[test]
-fn tail_says_why_a_node_gives_no_stream() {
+fn tail_reports_why_a_node_refuses_the_stream() {
     let refused = json!({"error": {"code": 102, "message": "unknown channel"}});
-    let asked = node(&[("/api/tail?channel=a%3ab", 200, refused)]);
+    let address = fake_node(&[("/api/tail?channel=a%3ab", 200, refused)]);
     let error =
-        orbweb(&format!("tail a:b --node {asked} --api-key right")).expect_err("no channel");
+        orbweb(&format!("tail a:b --node {address} --api-key right")).expect_err("no channel");
     assert!(error.contains("unknown channel"), "{error}");
 }

@@ -3,14 +3,16 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::config::knobs::{CHANNEL_KNOBS, knobs};
-use crate::config::{Bounds, Config, Layers, Namespace, Surroundings};
-use crate::{api, delivery, gateway, gatewayworker, intake, ownership, peers, protocol, workerman};
+use crate::config::settings::{CHANNEL_SETTINGS, settings};
+use crate::config::{ClientLimits, Config, Layers, Namespace, ProcessEnv};
+use crate::{
+    api, delivery, gateway, gatewayworker, ownership, peers, protocol, request_body, workerman,
+};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md");
 
 /// Compares the text between the marks of that name.
-fn compare(name: &str, expected: &str) {
+fn check_table(name: &str, expected: &str) {
     let text = std::fs::read_to_string(PAGE).expect("docs/configuration.md");
     let (begin, end) = (format!("<!-- {name} -->\n"), format!("<!-- end of {name} -->"));
     let from = text.find(&begin).expect("the mark before the table") + begin.len();
@@ -27,15 +29,15 @@ fn compare(name: &str, expected: &str) {
     );
 }
 
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
 }
 
 #[test]
-fn the_tables_of_the_manual_say_what_the_code_says() {
-    compare("configuration", &configuration());
-    compare("channel options", &channel_options());
-    compare("limits", &limits());
+fn the_tables_in_the_manual_match_the_code() {
+    check_table("configuration", &settings_table());
+    check_table("channel options", &channel_options_table());
+    check_table("limits", &limits_table());
 }
 
 #[test]
@@ -43,13 +45,13 @@ fn every_configuration_that_the_manual_shows_is_accepted() {
     let mut checked = 0;
     for page in pages() {
         let text = std::fs::read_to_string(&page).expect("a page");
-        for shown in text.split("```toml\n").skip(1) {
-            let (shown, _) = shown.split_once("```").expect("the end of the example");
+        for example in text.split("```toml\n").skip(1) {
+            let (example, _) = example.split_once("```").expect("the end of the example");
             let file = tempfile::NamedTempFile::new().expect("a file");
-            std::fs::write(file.path(), shown).expect("written");
+            std::fs::write(file.path(), example).expect("written");
             let layers = Layers { file: Some(file.path().to_owned()), flags: Vec::new() };
-            Config::load(&layers, &Surroundings::default())
-                .unwrap_or_else(|error| panic!("{}: {error}\n{shown}", page.display()));
+            Config::load(&layers, &ProcessEnv::default())
+                .unwrap_or_else(|error| panic!("{}: {error}\n{example}", page.display()));
             checked += 1;
         }
     }
@@ -65,54 +67,59 @@ fn pages() -> Vec<PathBuf> {
     pages.chain([root.join("README.md")]).collect()
 }
 
-fn configuration() -> String {
+fn settings_table() -> String {
     let defaults = Config::default();
     let mut table =
         String::from("| key | takes | default | meaning |\n| --- | --- | --- | --- |\n");
-    for knob in knobs() {
+    for setting in settings() {
         // This default is made from the host's name, so it isn't shown.
-        let default = knob.get(&defaults).filter(|_| knob.key != "name");
+        let default = setting.get(&defaults).filter(|_| setting.key != "name");
         let default = default.map(|value| format!("`{value}`")).unwrap_or_default();
-        let (allowed, doc) = (cell(knob.allowed), cell(knob.doc));
-        writeln!(table, "| `{}` | {allowed} | {default} | {doc} |", knob.key).expect("a string");
+        let (allowed, doc) = (escape_cell(setting.allowed), escape_cell(setting.doc));
+        writeln!(table, "| `{}` | {allowed} | {default} | {doc} |", setting.key).expect("a string");
     }
     table
 }
 
-fn channel_options() -> String {
+fn channel_options_table() -> String {
     let (plain, inbox) = (Namespace::default(), Config::default().channels.inbox);
     let mut table = String::from(
         "| key | takes | default | in `[inbox]` | meaning |\n| --- | --- | --- | --- | --- |\n",
     );
-    for knob in CHANNEL_KNOBS {
-        let of = |group| knob.get(group).map(|value| format!("`{value}`")).unwrap_or_default();
+    for setting in CHANNEL_SETTINGS {
+        let default_in =
+            |group| setting.get(group).map(|value| format!("`{value}`")).unwrap_or_default();
         writeln!(
             table,
             "| `{}` | {} | {} | {} | {} |",
-            knob.key,
-            cell(knob.allowed),
-            of(&plain),
-            of(&inbox),
-            cell(knob.doc)
+            setting.key,
+            escape_cell(setting.allowed),
+            default_in(&plain),
+            default_in(&inbox),
+            escape_cell(setting.doc)
         )
         .expect("a string");
     }
     table
 }
 
-fn limits() -> String {
+fn limits_table() -> String {
     let kib = |bytes: usize| format!("{} KiB", bytes / 1024);
     let mib = |bytes: usize| format!("{} MiB", bytes / 1024 / 1024);
     let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
     // Numbers that are settings stand here with their defaults.
-    let set = |most: String, key: &str| format!("{most} (`{key}`)");
-    let bounds = Bounds::DEFAULT;
+    let configurable = |limit: String, key: &str| format!("{limit} (`{key}`)");
+    let bounds = ClientLimits::DEFAULT;
     let rows: [(&str, String, &str); 43] = [
-        ("command of a client", set(kib(bounds.message_bytes()), "message_max"), "error 106"),
+        (
+            "command of a client",
+            configurable(kib(bounds.message_bytes()), "message_max"),
+            "error 106",
+        ),
         ("message of a client", mib(gateway::ws::MESSAGE_BYTES_MAX), "close code 3100"),
         (
             "publication by the server API",
-            set(kib(bounds.message_bytes()), "message_max"),
+            configurable(kib(bounds.message_bytes()), "message_max"),
             "error 106",
         ),
         (
@@ -123,22 +130,22 @@ fn limits() -> String {
         ("channel name", format!("{} bytes", protocol::channel::CHANNEL_BYTES_MAX), "error 107"),
         (
             "user id in a token",
-            set(format!("{} bytes", bounds.user_bytes_max), "client.user_bytes_max"),
+            configurable(format!("{} bytes", bounds.user_bytes_max), "client.user_bytes_max"),
             "close code 3500",
         ),
         (
             "channels of a connection",
-            set(bounds.channels_max.to_string(), "client.channels_max"),
+            configurable(bounds.channels_max.to_string(), "client.channels_max"),
             "error 106",
         ),
         (
             "requests of a connection that wait for an answer",
-            set(bounds.requests_max.to_string(), "client.requests_max"),
+            configurable(bounds.requests_max.to_string(), "client.requests_max"),
             "later ones wait",
         ),
         (
             "commands of a connection a second",
-            set(
+            configurable(
                 format!("{}, {} in a burst", bounds.commands_per_second, bounds.commands_burst()),
                 "client.commands_per_second",
             ),
@@ -158,7 +165,7 @@ fn limits() -> String {
             "bytes that wait for a client that reads slowly, and of answers to it",
             format!(
                 "{}, {}",
-                set(mib(gateway::backlog::BACKLOG_BYTES_MAX), "client.unread_max"),
+                configurable(mib(gateway::backlog::BACKLOG_BYTES_MAX), "client.unread_max"),
                 mib(gateway::backlog::REPLY_BYTES_MAX)
             ),
             "close code 3008",
@@ -167,7 +174,7 @@ fn limits() -> String {
             "publications in one history",
             format!(
                 "{} or {}",
-                set(gateway::HISTORY_MAX.to_string(), "client.history_max"),
+                configurable(gateway::HISTORY_MAX.to_string(), "client.history_max"),
                 kib(gateway::HISTORY_BYTES_MAX)
             ),
             "page on with `since`",
@@ -176,7 +183,7 @@ fn limits() -> String {
             "publications that a client that comes back can have missed",
             format!(
                 "{} or {}",
-                set(bounds.recovery_max.to_string(), "client.recovery_max"),
+                configurable(bounds.recovery_max.to_string(), "client.recovery_max"),
                 mib(ownership::stream::READ_BYTES_MAX)
             ),
             "`recovered: false`",
@@ -185,8 +192,8 @@ fn limits() -> String {
             "clients that presence lists in a channel",
             format!(
                 "{} or {}",
-                ownership::audience::PRESENT_MAX,
-                mib(ownership::audience::PRESENT_BYTES_MAX)
+                ownership::subscribers::PRESENCE_CLIENTS_MAX,
+                mib(ownership::subscribers::PRESENCE_BYTES_MAX)
             ),
             "the rest isn't listed",
         ),
@@ -223,14 +230,14 @@ fn limits() -> String {
             "unanswered subscriptions and questions of a node's clients",
             format!(
                 "{} or {}",
-                delivery::router::QUESTIONS_MAX,
-                mib(delivery::router::QUESTION_BYTES_MAX)
+                delivery::router::QUERIES_MAX,
+                mib(delivery::router::QUERY_BYTES_MAX)
             ),
             "error 111",
         ),
         (
             "time until an unanswered request counts as unknown",
-            seconds(delivery::operations::OPERATION_MS),
+            seconds(delivery::operations::OPERATION_TIMEOUT_MS),
             "error 100",
         ),
         (
@@ -240,7 +247,7 @@ fn limits() -> String {
         ),
         (
             "idempotency keys of one slot within 5 minutes",
-            ownership::holding::KEYS_MAX.to_string(),
+            ownership::slot_data::IDEMPOTENCY_KEYS_MAX.to_string(),
             "error 111",
         ),
         (
@@ -252,7 +259,7 @@ fn limits() -> String {
             ),
             "error 100",
         ),
-        ("how long they wait", seconds(ownership::parked::PARKED_MS), "error 100"),
+        ("how long they wait", seconds(ownership::parked::PARKED_TIMEOUT_MS), "error 100"),
         (
             "address and headers of a request over HTTP, such as cookies",
             kib(gateway::HEAD_BYTES_MAX),
@@ -263,8 +270,8 @@ fn limits() -> String {
             "time for the body of a request over HTTP",
             format!(
                 "{} s, and 1 s more for each {} that came",
-                intake::TIME.as_secs(),
-                kib(intake::BYTES_PER_SECOND)
+                request_body::BASE_TIMEOUT.as_secs(),
+                kib(request_body::BYTES_PER_SECOND_MIN)
             ),
             "status 408",
         ),
@@ -280,23 +287,23 @@ fn limits() -> String {
             "publications of parts of a split that wait beside a stream",
             format!(
                 "{} times its size, or {}",
-                ownership::holding::LINES_MAX,
-                ownership::holding::LOOSE_MIN
+                ownership::slot_data::BRANCHES_MAX,
+                ownership::slot_data::DETACHED_LIMIT_MIN
             ),
             "the earliest go, as they would from the stream",
         ),
         ("frame between nodes", mib(peers::FRAME_BYTES_MAX), "the link is closed"),
         (
             "connections with PHP processes of GatewayWorker",
-            gatewayworker::hall::LINKS_MAX.to_string(),
+            gatewayworker::event_loop::PHP_CONNECTIONS_MAX.to_string(),
             "the connection is closed",
         ),
         (
             "connections to each port of GatewayWorker that haven't said who they are",
             format!(
                 "{}, each for {} s",
-                gatewayworker::STRANGERS_MAX,
-                gatewayworker::STRANGER_TIMEOUT.as_secs()
+                gatewayworker::UNAUTHENTICATED_MAX,
+                gatewayworker::AUTH_TIMEOUT.as_secs()
             ),
             "the address with most of them loses its oldest",
         ),
@@ -317,7 +324,7 @@ fn limits() -> String {
         ),
         (
             "time for an answer of GlobalData",
-            format!("{} s", workerman::ANSWER_TIMEOUT.as_secs()),
+            format!("{} s", workerman::REPLY_TIMEOUT.as_secs()),
             "the connection is closed",
         ),
         (
@@ -332,8 +339,8 @@ fn limits() -> String {
         ),
     ];
     let mut table = String::from("| what | at most | beyond it |\n| --- | --- | --- |\n");
-    for (what, most, beyond) in rows {
-        writeln!(table, "| {what} | {most} | {beyond} |").expect("a string");
+    for (subject, limit, when_exceeded) in rows {
+        writeln!(table, "| {subject} | {limit} | {when_exceeded} |").expect("a string");
     }
     table
 }

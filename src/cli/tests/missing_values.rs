@@ -6,10 +6,10 @@ fn status_and_doctor_add_up_the_slots_and_name_the_nodes_and_the_command() {
     let mut nodes = ["n1", "n2", "n3"].map(|name| report(name, "up", "aa"));
     nodes[0]["missing_values"] = json!({"waiting": 3, "abandoned": 0, "nodes": ["n5"]});
     nodes[1]["missing_values"] = json!({"waiting": 4, "abandoned": 1, "nodes": ["n4", "n5"]});
-    let asked = node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
+    let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
     for command in ["status", "doctor"] {
         let (_, text) =
-            orbweb(&format!("{command} --node {asked} --api-key right")).expect(command);
+            orbweb(&format!("{command} --node {address} --api-key right")).expect(command);
         assert!(text.contains("the values of 7 slots are refused and wait for n4, n5"), "{text}");
         assert!(text.contains("1 slot went on without the latest values"), "{text}");
         assert_eq!(text.matches("`orbweb give-up-values`").count(), 2, "{text}");
@@ -17,19 +17,19 @@ fn status_and_doctor_add_up_the_slots_and_name_the_nodes_and_the_command() {
 }
 
 #[test]
-fn the_command_says_what_it_has_given_up() {
+fn the_command_reports_what_it_has_given_up() {
     let cases = [
         (0, 0, vec![], ExitCode::SUCCESS, "no slot waits for missing replicas; nothing was"),
         (7, 0, vec![], ExitCode::SUCCESS, "gave up 7 slots that waited for n4: the latest values"),
         (0, 2, vec![], ExitCode::SUCCESS, "ended the warning about 2 slots"),
         (0, 0, vec!["n2"], ExitCode::FAILURE, "no answer from n2"),
     ];
-    for (waiting, abandoned, missing, code, words) in cases {
+    for (waiting, abandoned, missing, code, expected) in cases {
         let slots = json!({"waiting": waiting, "abandoned": abandoned, "nodes": ["n4"]});
-        let answer = json!({"result": {"slots": slots, "missing": missing}});
-        let asked = node(&[("/api/give_up_values", 200, answer)]);
+        let response = json!({"result": {"slots": slots, "missing": missing}});
+        let address = fake_node(&[("/api/give_up_values", 200, response)]);
         let (exit, text) =
-            orbweb(&format!("give-up-values --node {asked} --api-key right")).expect("an answer");
-        assert!(exit == code && text.starts_with(words) && text.lines().count() == 1, "{text}");
+            orbweb(&format!("give-up-values --node {address} --api-key right")).expect("an answer");
+        assert!(exit == code && text.starts_with(expected) && text.lines().count() == 1, "{text}");
     }
 }

@@ -12,22 +12,22 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cli::secret::draw;
+use crate::cli::secret::generate_secret;
 use crate::config::token_key::Algorithm;
-use crate::config::{Config, SecretText};
+use crate::config::{Config, SecretString};
 use crate::gateway::token::{SigningKey, Token, TokenError, TokenVerifier};
 use crate::linger;
 use crate::node::{Environment, Node, token_verifier};
 use crate::protocol::codes::ErrorCode;
 
 /// How long the node may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long its parts may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The claims of a token, which this program has signed anew. So they can be checked without the key that signed
 /// them first.
-pub(super) struct Admission {
+pub(super) struct AdmissionCheck {
     config: Config,
     key: SigningKey,
     claims: Map<String, Value>,
@@ -68,54 +68,58 @@ impl fmt::Display for NodeRefusal {
     }
 }
 
-impl Admission {
+impl AdmissionCheck {
     pub(super) fn new(config: &Config, claims: Map<String, Value>) -> anyhow::Result<Self> {
-        let secret = draw()?;
-        let key = SigningKey::read(Algorithm::Hs256, &secret)?;
-        Ok(Self { config: secluded(config, &secret), key, claims })
+        let secret = generate_secret()?;
+        let key = SigningKey::parse(Algorithm::Hs256, &secret)?;
+        Ok(Self { config: isolated_config(config, &secret), key, claims })
     }
 
     /// Reads the claims as a node does that knows the key.
-    pub(super) fn read(&self, now: u64) -> anyhow::Result<Result<Token, TokenError>> {
+    pub(super) fn verify(&self, now: u64) -> anyhow::Result<Result<Token, TokenError>> {
         let verifier: TokenVerifier = token_verifier(&self.config)?;
-        Ok(verifier.read(&self.key.sign(None, &self.claims)?, now))
+        Ok(verifier.decode(&self.key.sign(None, &self.claims)?, now))
     }
 
     /// Connects with the token, or subscribes if it is for a channel. Returns why the node refuses.
-    pub(super) fn refusal(&self, token: &Token) -> anyhow::Result<Option<String>> {
+    pub(super) fn refusal_reason(&self, token: &Token) -> anyhow::Result<Option<String>> {
         let commands = match token {
-            Token::Connect(_) => vec![self.connect(&self.claims)?],
+            Token::Connect(_) => vec![self.connect_command(&self.claims)?],
             Token::Subscription(claims) => {
-                let mut user = self.claims.clone();
-                user.retain(|name, _| !matches!(&**name, "channel" | "channels" | "subs"));
-                user.entry("sub").or_insert_with(|| "".into());
+                let mut connect_claims = self.claims.clone();
+                connect_claims
+                    .retain(|name, _| !matches!(&**name, "channel" | "channels" | "subs"));
+                connect_claims.entry("sub").or_insert_with(|| "".into());
                 // Nobody but its own connection can use such a token. What else it says is checked all the same.
-                let mut anywhere = self.claims.clone();
-                anywhere.remove("client");
-                let token = self.key.sign(None, &anywhere)?;
+                let mut unbound_claims = self.claims.clone();
+                unbound_claims.remove("client");
+                let token = self.key.sign(None, &unbound_claims)?;
                 let subscribe = json!({ "channel": claims.channel, "token": token });
-                vec![self.connect(&user)?, json!({ "id": 2, "subscribe": subscribe })]
+                vec![
+                    self.connect_command(&connect_claims)?,
+                    json!({ "id": 2, "subscribe": subscribe }),
+                ]
             }
         };
         let runtime = linger::runtime(Duration::ZERO).context("cannot start a node")?;
         runtime.block_on(async {
             let environment = Environment::bind(&self.config)?;
-            let address = environment.bound;
+            let address = environment.local_address;
             let node = Node::start(self.config.clone(), environment).await?;
-            let answer = timeout(ANSWER_TIMEOUT, ask(address, &commands)).await;
+            let response = timeout(REPLY_TIMEOUT, send_commands(address, &commands)).await;
             node.stop(STOP_TIMEOUT).await;
-            answer.context("a node with this configuration doesn't answer")?
+            response.context("a node with this configuration doesn't answer")?
         })
     }
 
-    fn connect(&self, claims: &Map<String, Value>) -> anyhow::Result<Value> {
+    fn connect_command(&self, claims: &Map<String, Value>) -> anyhow::Result<Value> {
         Ok(json!({ "id": 1, "connect": { "token": self.key.sign(None, claims)? } }))
     }
 }
 
 /// The rules for clients of a configuration, with one key for tokens.
-fn secluded(config: &Config, secret: &str) -> Config {
-    let mut alone = Config {
+fn isolated_config(config: &Config, secret: &str) -> Config {
+    let mut isolated = Config {
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         dev: config.dev,
         bounds: config.bounds,
@@ -124,16 +128,16 @@ fn secluded(config: &Config, secret: &str) -> Config {
         token: config.token.clone(),
         ..Config::default()
     };
-    alone.client.shards = 1;
-    alone.client.tls = Default::default();
-    alone.token.hmac_secret = Some(SecretText::new(secret));
-    alone.token.keys.clear();
-    alone.token.jwks_url = None;
-    alone
+    isolated.client.shards = 1;
+    isolated.client.tls = Default::default();
+    isolated.token.hmac_secret = Some(SecretString::new(secret));
+    isolated.token.keys.clear();
+    isolated.token.jwks_url = None;
+    isolated
 }
 
 /// Sends commands over HTTP streaming, and reads until the node has answered the last one or refused one.
-async fn ask(address: SocketAddr, commands: &[Value]) -> anyhow::Result<Option<String>> {
+async fn send_commands(address: SocketAddr, commands: &[Value]) -> anyhow::Result<Option<String>> {
     let body: Vec<String> = commands.iter().map(Value::to_string).collect();
     let body = body.join("\n");
     let mut stream = TcpStream::connect(address).await?;
@@ -143,14 +147,14 @@ async fn ask(address: SocketAddr, commands: &[Value]) -> anyhow::Result<Option<S
     );
     stream.write_all(format!("{head}{body}").as_bytes()).await?;
     let mut lines = BufReader::new(stream).lines();
-    let mut last = String::new();
+    let mut last_line = String::new();
     loop {
         let Some(line) = lines.next_line().await? else {
-            bail!("a node with this configuration lets nobody in: {last}");
+            bail!("a node with this configuration lets nobody in: {last_line}");
         };
         let Ok(message) = serde_json::from_str::<NodeReply>(&line) else {
             // The head of the answer.
-            last = line;
+            last_line = line;
             continue;
         };
         let closed = message.push.and_then(|push| push.disconnect);

@@ -10,16 +10,16 @@ use clap::Args;
 use humantime_serde::re::humantime::format_duration;
 use serde_json::{Map, Value};
 
-use super::admission::Admission;
-use super::{now, settings};
-use crate::cli::Exit;
+use super::admission::AdmissionCheck;
+use super::{load_token_config, now};
+use crate::cli::CommandResult;
 use crate::cli::flags::ConfigFlag;
-use crate::config::{Config, Surroundings};
+use crate::config::{Config, ProcessEnv};
 use crate::gateway::token::{KeySet, Token, TokenError};
 use crate::node::token_verifier;
 
 /// No token is meant to live so long.
-const FAR_SECONDS: u64 = 100 * 365 * 24 * 3600;
+const LIFETIME_PLAUSIBLE_MAX_S: u64 = 100 * 365 * 24 * 3600;
 const NO_CONFIGURATION: &str = "there is no key to check the token with: name the configuration of your node by --config, or set ORBWEB_TOKEN_HMAC_SECRET";
 
 #[derive(Args, Debug)]
@@ -31,89 +31,91 @@ pub(super) struct CheckFlags {
     token: String,
 }
 
-pub(super) fn check(flags: &CheckFlags, around: &Surroundings, out: &mut dyn Write) -> Exit {
-    let config = settings(&flags.file, around)?;
+pub(super) fn check(flags: &CheckFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let config = load_token_config(&flags.file, env)?;
     let (text, now) = (flags.token.trim(), now()?);
-    let token = read(&config, text, now).map_err(|error| match error.downcast_ref() {
+    let token = verify(&config, text, now).map_err(|error| match error.downcast_ref() {
         Some(TokenError::NoKey) if config.origins.is_empty() => anyhow!(NO_CONFIGURATION),
         Some(refused) => anyhow!("the token is refused: {refused}"),
         None => error,
     })?;
-    let claims = claims(text)?;
-    let doubts = doubts(&claims, now);
-    let admission = Admission::new(&config, claims)?;
-    if let Some(why) = admission.refusal(&token)? {
-        bail!("the token is refused: {why}");
+    let claims = unverified_claims(text)?;
+    let warnings = claim_warnings(&claims, now);
+    let admission = AdmissionCheck::new(&config, claims)?;
+    if let Some(reason) = admission.refusal_reason(&token)? {
+        bail!("the token is refused: {reason}");
     }
     let (kind, user, expires, channels, client) = match token {
         Token::Connect(claims) => {
             let channels: Vec<String> = claims.channels.into_iter().map(|it| it.0).collect();
-            ("connect token", claims.user, claims.lifetime.expires, channels, None)
+            ("connect token", claims.user, claims.lifetime.expires_at, channels, None)
         }
         Token::Subscription(claims) => {
             let channels = vec![claims.channel];
             (
                 "subscription token",
                 claims.user,
-                claims.grant.lifetime.expires,
+                claims.grant.lifetime.expires_at,
                 channels,
                 claims.client,
             )
         }
     };
-    let left = |end: u64| format_duration(Duration::from_secs(end.saturating_sub(now))).to_string();
+    let time_left = |expires_at: u64| {
+        format_duration(Duration::from_secs(expires_at.saturating_sub(now))).to_string()
+    };
     writeln!(out, "accepted as a {kind}")?;
     writeln!(out, "user      {}", if user.is_empty() { "none" } else { &user })?;
-    writeln!(out, "time left {}", expires.map_or_else(|| "no end".to_owned(), left))?;
+    writeln!(out, "time left {}", expires.map_or_else(|| "no end".to_owned(), time_left))?;
     if !channels.is_empty() {
         writeln!(out, "channels  {}", channels.join(", "))?;
     }
     if let Some(client) = client {
         writeln!(out, "client    {client}: no other connection can use it")?;
     }
-    for doubt in doubts {
-        writeln!(out, "warning: {doubt}")?;
+    for warning in warnings {
+        writeln!(out, "warning: {warning}")?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Claims that a node accepts, but that are probably a mistake.
-fn doubts(claims: &Map<String, Value>, now: u64) -> Vec<String> {
-    let mut doubts = Vec::new();
+fn claim_warnings(claims: &Map<String, Value>, now: u64) -> Vec<String> {
+    let mut warnings = Vec::new();
     if claims.get("sub").and_then(Value::as_str).is_none_or(str::is_empty) {
-        doubts
+        warnings
             .push("its `sub` is empty or missing, so its bearer is an anonymous client".to_owned());
     }
     for name in ["exp", "expire_at", "iat"] {
         let time = claims.get(name).and_then(Value::as_f64);
-        if time.is_some_and(|time| time > (now + FAR_SECONDS) as f64) {
-            doubts.push(format!(
+        if time.is_some_and(|time| time > (now + LIFETIME_PLAUSIBLE_MAX_S) as f64) {
+            warnings.push(format!(
                 "`{name}` is more than 100 years ahead: it must be in seconds, not in milliseconds"
             ));
         }
     }
-    doubts
+    warnings
 }
 
 /// Checks a token as a node does. The keys of `token.jwks_url` are fetched only for a token that needs one of them.
-fn read(config: &Config, text: &str, now: u64) -> anyhow::Result<Token> {
-    let mut own = config.clone();
-    let Some(url) = own.token.jwks_url.take() else {
-        return token_verifier(&own)?.read(text, now).map_err(Error::new);
+fn verify(config: &Config, text: &str, now: u64) -> anyhow::Result<Token> {
+    let mut offline = config.clone();
+    let Some(url) = offline.token.jwks_url.take() else {
+        return token_verifier(&offline)?.decode(text, now).map_err(Error::new);
     };
-    let mut verifier = token_verifier(&own)?;
+    let mut verifier = token_verifier(&offline)?;
     // No set has come yet, as when a node starts.
-    verifier.fetched = Some(KeySet::default());
-    match verifier.read(text, now) {
+    verifier.jwks = Some(KeySet::default());
+    match verifier.decode(text, now) {
         Err(TokenError::Fetching) => {}
         read => return read.map_err(Error::new),
     }
     // No key helps a token whose claims are refused.
-    Admission::new(&own, claims(text)?)?.read(now)??;
+    AdmissionCheck::new(&offline, unverified_claims(text)?)?.verify(now)??;
     let verifier = token_verifier(config).context(
         "the token is refused as long as the node can't fetch the key that signed it from token.jwks_url",
     )?;
-    verifier.read(text, now).map_err(|error| match error {
+    verifier.decode(text, now).map_err(|error| match error {
         TokenError::Fetching => {
             anyhow!("the token is refused: {url} doesn't have the key that its `kid` names")
         }
@@ -122,7 +124,7 @@ fn read(config: &Config, text: &str, now: u64) -> anyhow::Result<Token> {
 }
 
 /// The claims of a token, whose signature isn't looked at.
-fn claims(token: &str) -> anyhow::Result<Map<String, Value>> {
+fn unverified_claims(token: &str) -> anyhow::Result<Map<String, Value>> {
     let claims = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let claims = claims.and_then(|json| serde_json::from_slice(&json).ok());
     claims.context("the token is refused: its claims aren't a JSON object")

@@ -2,20 +2,20 @@
 use std::io::{self, Write};
 use std::time::SystemTime;
 
-use super::Look;
+use super::Overview;
 use crate::api::{NodeReport, Top};
-use crate::cli::cluster_faults;
-use crate::plain::in_line;
+use crate::cli::cluster_problems;
+use crate::sanitize::single_line;
 
 /// Fewest rows that each list gets.
 const ROWS_MIN: usize = 3;
 /// Most rows of a list.
 const ROWS_MAX: usize = 10;
 /// With fewer columns, lists stand below each other.
-const BESIDE_FROM: usize = 80;
+const SIDE_BY_SIDE_COLUMNS_MIN: usize = 80;
 /// Lines that must be there beside the rows of the nodes: the verdict, the titles of nodes and events, some events, and
 /// what stands between them.
-const OTHER_LINES: usize = 14;
+const RESERVED_LINES: usize = 14;
 
 /// A screen of its own in the terminal. Dropping it brings back what was there before.
 pub(super) struct Screen<'a>(&'a mut dyn Write);
@@ -33,9 +33,9 @@ impl<'a> Screen<'a> {
         (rows, columns): (usize, usize),
     ) -> io::Result<()> {
         let mut frame = "\x1b[H".to_owned();
-        for (at, line) in lines.iter().take(rows).enumerate() {
-            frame.extend(if at > 0 { Some("\r\n") } else { None });
-            frame.extend(in_line(line).chars().take(columns));
+        for (index, line) in lines.iter().take(rows).enumerate() {
+            frame.extend(if index > 0 { Some("\r\n") } else { None });
+            frame.extend(single_line(line).chars().take(columns));
             frame.push_str("\x1b[K");
         }
         frame.push_str("\x1b[J");
@@ -53,29 +53,29 @@ impl Drop for Screen<'_> {
 
 /// Everything as lines for a terminal of this size: the verdict, the nodes, the latest events, and the lists for which
 /// there is room.
-pub(super) fn lines(look: &Look, (rows, columns): (usize, usize)) -> Vec<String> {
-    let top = &look.top;
-    let mut lines = wrapped(&cluster_faults::sentence(&look.nodes), columns);
+pub(super) fn render(overview: &Overview, (rows, columns): (usize, usize)) -> Vec<String> {
+    let top = &overview.top;
+    let mut lines = wrapped(&cluster_problems::summary(&overview.nodes), columns);
     lines.push(String::new());
-    lines.extend(nodes(&look.nodes, rows.saturating_sub(OTHER_LINES).max(ROWS_MIN)));
+    lines.extend(node_table(&overview.nodes, rows.saturating_sub(RESERVED_LINES).max(ROWS_MIN)));
     if !top.missing.is_empty() {
         lines.push(format!("without {}, which didn't answer", top.missing.join(", ")));
     }
-    let beside = columns >= BESIDE_FROM;
-    let parts = if beside { 4 } else { 6 + usize::from(!top.processes.is_empty()) };
+    let is_wide = columns >= SIDE_BY_SIDE_COLUMNS_MIN;
+    let sections = if is_wide { 4 } else { 6 + usize::from(!top.processes.is_empty()) };
     // Each has a title, and an empty line before that.
-    let room = rows.saturating_sub(lines.len() + 2 * parts) / parts;
-    let most = room.clamp(ROWS_MIN, ROWS_MAX);
-    let events = look.events.iter().map(|it| [it.text.clone(), ago(it.time_ms)]);
+    let available_rows = rows.saturating_sub(lines.len() + 2 * sections) / sections;
+    let rows_max = available_rows.clamp(ROWS_MIN, ROWS_MAX);
+    let events = overview.events.iter().map(|it| [it.text.clone(), format_age(it.time_ms)]);
     lines.push(String::new());
-    lines.extend(block(["EVENTS", "AGO"], events, (most, columns)));
-    let width = if beside { columns / 2 - 1 } else { columns };
-    for (left, right) in lists(top, (most, width)) {
+    lines.extend(titled_list(["EVENTS", "AGO"], events, (rows_max, columns)));
+    let width = if is_wide { columns / 2 - 1 } else { columns };
+    for (left, right) in lists(top, (rows_max, width)) {
         if lines.len() + ROWS_MIN > rows {
             break;
         }
         lines.push(String::new());
-        match beside {
+        match is_wide {
             true => lines.extend(side_by_side(left, right, width)),
             false if right.is_empty() => lines.extend(left),
             false => lines.extend(left.into_iter().chain([String::new()]).chain(right)),
@@ -85,12 +85,13 @@ pub(super) fn lines(look: &Look, (rows, columns): (usize, usize)) -> Vec<String>
 }
 
 /// The lists in pairs, with the most useful first.
-fn lists(top: &Top, size_of_each: (usize, usize)) -> [(Vec<String>, Vec<String>); 3] {
+fn lists(top: &Top, list_size: (usize, usize)) -> [(Vec<String>, Vec<String>); 3] {
     let busiest = top.busiest.iter().map(|it| [it.channel.clone(), it.per_minute.to_string()]);
-    let rooms = top.rooms.iter().map(|it| [it.channel.clone(), it.clients.to_string()]);
+    let largest = top.rooms.iter().map(|it| [it.channel.clone(), it.clients.to_string()]);
     let slow = top.slow_clients.iter();
-    let slow = slow.map(|it| [format!("{} on {}", it.user, it.node), size(it.unread_bytes)]);
-    let histories = top.histories.iter().map(|it| [it.channel.clone(), size(it.bytes)]);
+    let slow =
+        slow.map(|it| [format!("{} on {}", it.user, it.node), format_bytes(it.unread_bytes)]);
+    let histories = top.histories.iter().map(|it| [it.channel.clone(), format_bytes(it.bytes)]);
     let refusals = top.refusals.iter();
     let refusals =
         refusals.map(|it| [format!("{}: {}", it.cause, it.detail), it.lately.to_string()]);
@@ -100,25 +101,25 @@ fn lists(top: &Top, size_of_each: (usize, usize)) -> [(Vec<String>, Vec<String>)
     });
     let processes = match top.processes.is_empty() {
         true => Vec::new(),
-        false => block(["BUSIEST PROCESSES", "COMMANDS"], processes, size_of_each),
+        false => titled_list(["BUSIEST PROCESSES", "COMMANDS"], processes, list_size),
     };
     [
         (
-            block(["BUSIEST CHANNELS", "A MINUTE"], busiest, size_of_each),
-            block(["LARGEST ROOMS", "CLIENTS"], rooms, size_of_each),
+            titled_list(["BUSIEST CHANNELS", "A MINUTE"], busiest, list_size),
+            titled_list(["LARGEST ROOMS", "CLIENTS"], largest, list_size),
         ),
         (
-            block(["SLOWEST CLIENTS", "UNREAD"], slow, size_of_each),
-            block(["REFUSED CLIENTS", "LATELY"], refusals, size_of_each),
+            titled_list(["SLOWEST CLIENTS", "UNREAD"], slow, list_size),
+            titled_list(["REFUSED CLIENTS", "LATELY"], refusals, list_size),
         ),
-        (block(["BIGGEST HISTORIES", "MEMORY"], histories, size_of_each), processes),
+        (titled_list(["BIGGEST HISTORIES", "MEMORY"], histories, list_size), processes),
     ]
 }
 
 /// A sentence in as many lines as it needs.
 fn wrapped(text: &str, columns: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
-    for word in in_line(text).split(' ') {
+    for word in single_line(text).split(' ') {
         let last = lines.last_mut().filter(|line| {
             line.is_empty() || line.chars().count() + 1 + word.chars().count() <= columns
         });
@@ -134,13 +135,13 @@ fn wrapped(text: &str, columns: usize) -> Vec<String> {
 }
 
 /// A table of the nodes with at most so many rows.
-fn nodes(nodes: &[NodeReport], most: usize) -> Vec<String> {
-    let head =
+fn node_table(nodes: &[NodeReport], rows_max: usize) -> Vec<String> {
+    let header =
         ["NODE", "STATE", "SERVING", "SLOTS", "CLIENTS", "CMDS/s", "MSGS/s", "MEMORY", "PING"];
     let row = |node: &NodeReport| {
         let number =
             |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
-        let trip = node.round_trips_us.values().max();
+        let max_rtt_us = node.round_trips_us.values().max();
         [
             node.name.to_string(),
             node.state.to_string(),
@@ -149,12 +150,13 @@ fn nodes(nodes: &[NodeReport], most: usize) -> Vec<String> {
             node.connections.to_string(),
             number(node.commands_per_s),
             number(node.messages_per_s),
-            node.memory_bytes.map_or("-".to_owned(), size),
-            trip.map_or("-".to_owned(), |us| format!("{}.{} ms", us / 1000, us % 1000 / 100)),
+            node.memory_bytes.map_or("-".to_owned(), format_bytes),
+            max_rtt_us.map_or("-".to_owned(), |us| format!("{}.{} ms", us / 1000, us % 1000 / 100)),
         ]
     };
-    let rows: Vec<[String; 9]> =
-        std::iter::once(head.map(str::to_owned)).chain(nodes.iter().take(most).map(row)).collect();
+    let rows: Vec<[String; 9]> = std::iter::once(header.map(str::to_owned))
+        .chain(nodes.iter().take(rows_max).map(row))
+        .collect();
     let widths: [usize; 9] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
     let line = |row: &[String; 9]| {
@@ -165,33 +167,35 @@ fn nodes(nodes: &[NodeReport], most: usize) -> Vec<String> {
         });
         cells.collect::<Vec<_>>().join("  ")
     };
-    let more = nodes.len().saturating_sub(most);
+    let more = nodes.len().saturating_sub(rows_max);
     let more = (more > 0).then(|| format!("and {more} more"));
     rows.iter().map(line).chain(more).collect()
 }
 
 /// A list with a title. The second column is at the right edge.
-fn block(
+fn titled_list(
     title: [&str; 2],
     rows: impl Iterator<Item = [String; 2]>,
-    (most, width): (usize, usize),
+    (rows_max, width): (usize, usize),
 ) -> Vec<String> {
     let line = |[left, right]: [String; 2]| {
-        let room = width.saturating_sub(right.chars().count() + 2);
-        let left: String = in_line(&left).chars().take(room).collect();
-        format!("{left:<room$}  {right}")
+        let left_width = width.saturating_sub(right.chars().count() + 2);
+        let left: String = single_line(&left).chars().take(left_width).collect();
+        format!("{left:<left_width$}  {right}")
     };
     let title = line(title.map(str::to_owned));
-    std::iter::once(title).chain(rows.take(most).map(line)).collect()
+    std::iter::once(title).chain(rows.take(rows_max).map(line)).collect()
 }
 
 fn side_by_side(left: Vec<String>, right: Vec<String>, width: usize) -> Vec<String> {
-    let (lines, none) = (left.len().max(right.len()), String::new());
-    let at = |list: &[String], line: usize| list.get(line).unwrap_or(&none).clone();
-    (0..lines).map(|line| format!("{:<width$}  {}", at(&left, line), at(&right, line))).collect()
+    let (lines, empty) = (left.len().max(right.len()), String::new());
+    let line_at = |list: &[String], line: usize| list.get(line).unwrap_or(&empty).clone();
+    (0..lines)
+        .map(|line| format!("{:<width$}  {}", line_at(&left, line), line_at(&right, line)))
+        .collect()
 }
 
-fn size(bytes: u64) -> String {
+fn format_bytes(bytes: u64) -> String {
     match bytes {
         0..10_240 => format!("{bytes} B"),
         10_240..10_485_760 => format!("{} KiB", bytes >> 10),
@@ -199,7 +203,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-fn ago(time_ms: u64) -> String {
+fn format_age(time_ms: u64) -> String {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     match now.saturating_sub(time_ms / 1000) {
         seconds @ 0..120 => format!("{seconds} s"),

@@ -1,6 +1,6 @@
 //! Tests of the view of a cluster in a terminal.
 use super::*;
-use crate::api::question::{BusyChannel, SlowClient};
+use crate::api::cluster_query::{BusyChannel, SlowClient};
 use crate::api::{NodeState, ServingState};
 use crate::protocol::ids::{Incarnation, NodeId};
 
@@ -9,11 +9,11 @@ fn node(name: &str, connections: u64, memory: u64) -> NodeReport {
     NodeReport {
         connections,
         memory_bytes: Some(memory),
-        ..NodeReport::silent(id, String::new(), None)
+        ..NodeReport::unresponsive(id, String::new(), None)
     }
 }
 
-fn look() -> Look {
+fn sample_overview() -> Overview {
     let busy = |n: u64| BusyChannel { channel: format!("chat:{n}"), per_minute: 100 - n };
     let slow = SlowClient {
         client: "c".to_owned(),
@@ -28,13 +28,13 @@ fn look() -> Look {
         missing: vec!["n9".to_owned()],
         ..Top::default()
     };
-    Look { nodes: vec![node("n2", 5, 1 << 30), node("n1", 7, 2048)], top, events: vec![] }
+    Overview { nodes: vec![node("n2", 5, 1 << 30), node("n1", 7, 2048)], top, events: vec![] }
 }
 
 #[test]
 fn nodes_are_sorted_by_the_column_that_was_chosen() {
     let names = |column: Column| {
-        let mut nodes = look().nodes;
+        let mut nodes = sample_overview().nodes;
         column.sort(&mut nodes);
         nodes.iter().map(|node| node.name.to_string()).collect::<Vec<_>>()
     };
@@ -48,18 +48,18 @@ fn nodes_are_sorted_by_the_column_that_was_chosen() {
 #[test]
 fn everything_fits_into_wide_and_narrow_terminals() {
     for (rows, columns) in [(40, 120), (50, 60)] {
-        let lines = screen::lines(&look(), (rows, columns));
+        let lines = screen::render(&sample_overview(), (rows, columns));
         let text = lines.join("\n");
         assert!(lines.iter().all(|line| line.chars().count() <= columns.max(90)), "{text}");
         assert!(lines.len() < rows, "{} lines: {text}", lines.len());
-        for word in ["n1", "1024 MiB", "chat:0", "BUSIEST", "20 KiB", "without n9"] {
-            assert!(text.contains(word), "{word}: {text}");
+        for expected in ["n1", "1024 MiB", "chat:0", "BUSIEST", "20 KiB", "without n9"] {
+            assert!(text.contains(expected), "{expected}: {text}");
         }
     }
 }
 
 #[test]
-fn a_small_terminal_has_the_verdict_and_the_latest_events() {
+fn a_small_terminal_shows_the_summary_and_the_latest_events() {
     let event = |n: u64| ClusterEvent {
         time_ms: n,
         node: "n1".parse().expect("a name"),
@@ -67,12 +67,12 @@ fn a_small_terminal_has_the_verdict_and_the_latest_events() {
         about: n.to_string(),
         text: format!("event {n} of a cluster"),
     };
-    let mut look = Look { events: (0..50).map(event).collect(), ..look() };
-    for node in &mut look.nodes {
+    let mut overview = Overview { events: (0..50).map(event).collect(), ..sample_overview() };
+    for node in &mut overview.nodes {
         (node.state, node.serving) = (NodeState::Up, ServingState::Full);
     }
-    let shown = |look: &Look| screen::lines(look, (23, 80));
-    let lines = shown(&look);
+    let render_small = |overview: &Overview| screen::render(overview, (23, 80));
+    let lines = render_small(&overview);
     assert_eq!(lines[0], "all is well: every node serves, and all data has its copies");
     let text = lines.join("\n");
     assert!(
@@ -80,24 +80,27 @@ fn a_small_terminal_has_the_verdict_and_the_latest_events() {
         "{text}"
     );
     assert!(lines.len() <= 23 && lines.iter().all(|line| line.chars().count() <= 80), "{text}");
-    (look.nodes[0].serving, look.nodes[1].slots_astray) = (ServingState::No, 3);
-    let verdict = shown(&look)[0].clone();
+    (overview.nodes[0].serving, overview.nodes[1].slots_astray) = (ServingState::No, 3);
+    let decision = render_small(&overview)[0].clone();
     assert_eq!(
-        verdict,
+        decision,
         "n2 refuses clients, because it sees too few nodes (and 1 more: `orbweb status`)"
     );
-    look.nodes.extend((0..60).map(|n| node(&format!("m{n}"), 0, 0)));
-    assert!(shown(&look).join("\n").contains("event 2 of"), "many nodes leave room for events");
+    overview.nodes.extend((0..60).map(|n| node(&format!("m{n}"), 0, 0)));
+    assert!(
+        render_small(&overview).join("\n").contains("event 2 of"),
+        "many nodes leave room for events"
+    );
 }
 
 #[test]
-fn names_cant_command_the_terminal() {
-    let text = screen::lines(&look(), (40, 120)).join("\n");
+fn escape_sequences_in_names_are_sanitized() {
+    let text = screen::render(&sample_overview(), (40, 120)).join("\n");
     assert!(text.contains("eve\\u001b[2J") && !text.contains('\x1b'), "{text}");
 }
 
 #[test]
-fn a_screen_gives_the_terminal_back() {
+fn dropping_the_screen_restores_the_terminal() {
     let mut out = Vec::new();
     let mut screen = Screen::open(&mut out).expect("it opens");
     screen.show(&["one line".to_owned(), "two".to_owned()], (1, 3)).expect("it shows");

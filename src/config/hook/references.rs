@@ -1,9 +1,9 @@
 //! The settings that refer to hooks, and what must be true of both.
-use super::read::check_secret;
+use super::parse::check_secret;
 use super::{Hook, HookName};
 use crate::config::Config;
 use crate::config::error::Problem;
-use crate::config::secret::SecretText;
+use crate::config::secret::SecretString;
 use crate::reading::text::read_text;
 
 impl Config {
@@ -34,7 +34,7 @@ impl Config {
         let named = self.channels.namespaces.iter();
         let named = named.map(|(name, group)| (format!("namespaces.{name}"), group));
         for (table, group) in named.chain([
-            ("channels".to_owned(), &self.channels.plain),
+            ("channels".to_owned(), &self.channels.without_namespace),
             ("inbox".to_owned(), &self.channels.inbox),
         ]) {
             names.extend([
@@ -47,10 +47,11 @@ impl Config {
     }
 
     /// Contradictions between hooks and the settings that refer to them.
-    pub(in crate::config) fn hook_conflicts(&self, found: &mut Vec<String>) {
+    pub(in crate::config) fn hook_conflicts(&self, problems: &mut Vec<String>) {
         for (key, name) in self.hook_names() {
             if name.get().is_some() && self.hook(name).is_none() {
-                found.push(format!("`{key}` is \"{name}\", and none of the `hooks` has this name"));
+                problems
+                    .push(format!("`{key}` is \"{name}\", and none of the `hooks` has this name"));
             }
         }
         for (key, name) in [
@@ -58,14 +59,14 @@ impl Config {
             ("sub_refresh_hook", &self.channels.inbox.sub_refresh_hook),
         ] {
             if name.get().is_some() {
-                found
+                problems
                     .push(format!("`inbox.{key}` is never asked: the server subscribes each user"));
             }
         }
         if let Some(hook) = self.hook(&self.client.connect_hook)
             && hook.timeout >= self.client.auth_timeout
         {
-            found.push(format!(
+            problems.push(format!(
                 "`timeout` of the hook {:?} must be shorter than `client.auth_timeout`, after which clients without credentials are closed",
                 hook.name
             ));
@@ -76,8 +77,8 @@ impl Config {
     pub(in crate::config) fn hook_warning(&self) -> Option<String> {
         let hook = self.hook(&self.client.connect_hook)?;
         let has_cookies = hook.http_headers.iter().any(|header| header == "cookie");
-        let to_all = self.client.allowed_origins.iter().any(|origin| origin == "*");
-        (has_cookies && to_all).then(|| {
+        let allows_all_origins = self.client.allowed_origins.iter().any(|origin| origin == "*");
+        (has_cookies && allows_all_origins).then(|| {
             format!(
                 "`client.allowed_origins` has \"*\", and the hook {:?} passes cookies on: a page of any site can connect in the name of its visitors",
                 hook.name
@@ -89,9 +90,10 @@ impl Config {
     pub fn read_hook_secrets(&mut self) -> Result<(), Problem> {
         for hook in &mut self.hooks.0 {
             let Some(path) = &hook.secret_file else { continue };
-            let unfit = |reason| Problem::UnfitFile { key: "hooks", path: path.clone(), reason };
-            let secret = SecretText::new(&read_text(path).map_err(unfit)?);
-            check_secret(&secret).map_err(unfit)?;
+            let unusable =
+                |reason| Problem::UnusableFile { key: "hooks", path: path.clone(), reason };
+            let secret = SecretString::new(&read_text(path).map_err(unusable)?);
+            check_secret(&secret).map_err(unusable)?;
             hook.secret = Some(secret);
         }
         Ok(())

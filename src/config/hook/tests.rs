@@ -6,7 +6,7 @@ const URL: &str = "url = \"http://a.example.org/connect\"";
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
 fn load(text: &str) -> Result<Config, String> {
-    Config::of_text(text).map_err(|error| error.to_string())
+    Config::from_toml(text).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -19,16 +19,19 @@ fn a_hook_is_read_and_shown_without_its_secrets() {
     let hook = config.hook(&config.client.connect_hook).expect("the hook");
     assert_eq!((&hook.http_headers[0][..], hook.on_failure), ("cookie", OnFailure::Skip));
     assert_eq!(hook.static_headers["x-key"].expose(), "hunter2");
-    let shown = config.to_toml();
-    assert!(shown.contains("name = \"login\"") && shown.contains(MASK), "{shown}");
+    let displayed = config.to_toml();
+    assert!(displayed.contains("name = \"login\"") && displayed.contains(MASK), "{displayed}");
     for secret in ["hunter2", SECRET] {
-        assert!(!shown.contains(secret) && !format!("{config:?}").contains(secret), "{shown}");
+        assert!(
+            !displayed.contains(secret) && !format!("{config:?}").contains(secret),
+            "{displayed}"
+        );
     }
 }
 
 #[test]
-fn a_mistake_is_named_and_no_secret_with_it() {
-    for (fields, told) in [
+fn errors_name_the_mistake_without_leaking_secrets() {
+    for (fields, expected) in [
         (URL, "`name` must be 1 to 64 letters"),
         ("name = \"a\"", "`url` is missing"),
         ("name = \"a\"\nurl = \"a.example.org\"", "`url` must be an address that begins with"),
@@ -42,28 +45,29 @@ fn a_mistake_is_named_and_no_secret_with_it() {
             "two hooks have the name",
         ),
     ] {
-        let error = load(&format!("[[hooks]]\n{fields}")).expect_err(told);
-        assert!(error.contains(told) && !error.contains("hunter2"), "{told}: {error}");
+        let error = load(&format!("[[hooks]]\n{fields}")).expect_err(expected);
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{expected}: {error}");
     }
     let error = load("[hooks]\nname = \"a\"").expect_err("a table");
     assert!(error.contains("[[hooks]]"), "{error}");
 }
 
 #[test]
-fn settings_refer_to_hooks_that_are_there() {
-    for (settings, told) in [
+fn settings_must_refer_to_existing_hooks() {
+    for (settings, expected) in [
         ("[client]\nrpc_hook = \"b\"", "`client.rpc_hook` is \"b\", and none of the `hooks`"),
         ("[namespaces.chat]\npublish_hook = \"b\"", "`namespaces.chat.publish_hook` is \"b\""),
         ("[inbox]\nsubscribe_hook = \"a\"", "`inbox.subscribe_hook` is never asked"),
         ("[client]\nconnect_hook = \"a\"\nauth_timeout = \"1s\"", "`client.auth_timeout`"),
     ] {
-        let error = load(&format!("[[hooks]]\nname = \"a\"\n{URL}\n{settings}")).expect_err(told);
-        assert!(error.contains(told), "{told}: {error}");
+        let error =
+            load(&format!("[[hooks]]\nname = \"a\"\n{URL}\n{settings}")).expect_err(expected);
+        assert!(error.contains(expected), "{expected}: {error}");
     }
 }
 
 #[test]
-fn cookies_and_pages_of_all_sites_do_not_go_together() {
+fn forwarding_cookies_with_all_origins_allowed_causes_a_warning() {
     let warnings = |origin: &str, header: &str| {
         let hook = format!("[[hooks]]\nname = \"a\"\n{URL}\nhttp_headers = [\"{header}\"]");
         let client = format!("[client]\nconnect_hook = \"a\"\nallowed_origins = [\"{origin}\"]");
@@ -71,6 +75,9 @@ fn cookies_and_pages_of_all_sites_do_not_go_together() {
     };
     assert_eq!(warnings("https://a.example.org", "Cookie"), Vec::<String>::new());
     assert_eq!(warnings("*", "X-Key"), Vec::<String>::new());
-    let told = warnings("*", "Cookie");
-    assert!(told.len() == 1 && told[0].contains("in the name of its visitors"), "{told:?}");
+    let reported = warnings("*", "Cookie");
+    assert!(
+        reported.len() == 1 && reported[0].contains("in the name of its visitors"),
+        "{reported:?}"
+    );
 }

@@ -2,8 +2,8 @@
 //! sound configuration.
 mod addresses;
 mod clients;
+mod embedded;
 mod hooks;
-mod inside;
 mod notes;
 mod versions;
 
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::config::Namespace;
-use crate::config::rights::Holders;
+use crate::config::permissions::Grantees;
 use crate::gateway::token::Key;
 
 const CLUSTER_SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -104,12 +104,12 @@ impl Files {
 
     /// Imports a file without variables. What is noted on nearly every short file is left out.
     fn import(&self, name: &str, text: impl AsRef<[u8]>) -> Imported {
-        let mut made = self.import_with(&[], name, text);
-        let is_usual = |note: &Difference| {
-            note.why.contains("the key isn't here") || note.names == ["the port for clients"]
+        let mut imported = self.import_with(&[], name, text);
+        let is_boilerplate = |note: &Difference| {
+            note.reason.contains("the key isn't here") || note.names == ["the port for clients"]
         };
-        made.notes.retain(|note| !is_usual(note));
-        made
+        imported.notes.retain(|note| !is_boilerplate(note));
+        imported
     }
 
     fn import_with(
@@ -124,7 +124,7 @@ impl Files {
         import(&path, CLUSTER_SECRET, &variables.collect()).expect("a file of Centrifugo")
     }
 
-    fn refusal(&self, name: &str, text: impl AsRef<[u8]>) -> String {
+    fn import_error(&self, name: &str, text: impl AsRef<[u8]>) -> String {
         let path = self.write(name, text);
         let error = import(&path, CLUSTER_SECRET, &BTreeMap::new())
             .expect_err("not such a file")
@@ -134,16 +134,16 @@ impl Files {
 }
 
 /// Imports a file that is given as JSON.
-fn imported(file: &Value) -> (Config, Vec<Difference>) {
-    let made = Files::new().import("config.json", file.to_string());
-    (Config::of_text(&made.text).expect(&made.text), made.notes)
+fn import_json(file: &Value) -> (Config, Vec<Difference>) {
+    let imported = Files::new().import("config.json", file.to_string());
+    (Config::from_toml(&imported.text).expect(&imported.text), imported.notes)
 }
 
 /// Whether a difference matters that is noted on a key; `None` if no such one is.
-fn noted(notes: &[Difference], name: &str, said: &str) -> Option<bool> {
+fn find_note(notes: &[Difference], name: &str, expected: &str) -> Option<bool> {
     let named = |note: &&Difference| note.names.iter().any(|key| key == name);
-    let found = notes.iter().filter(named).find(|note| note.why.contains(said));
-    found.map(|note| note.matters)
+    let found = notes.iter().filter(named).find(|note| note.reason.contains(expected));
+    found.map(|note| note.breaking)
 }
 
 fn without_origins(mut config: Config) -> Config {
@@ -152,30 +152,30 @@ fn without_origins(mut config: Config) -> Config {
 }
 
 /// The lines that aren't comments, without the comments behind values.
-fn content(text: &str) -> Vec<&str> {
+fn without_comments(text: &str) -> Vec<&str> {
     let lines = text.lines().map(|line| line.split(" # ").next().unwrap_or_default());
     lines.filter(|line| !line.starts_with('#')).collect()
 }
 
 #[test]
-fn both_versions_in_all_formats_give_the_same_sound_configuration() {
+fn both_versions_in_all_formats_give_the_same_valid_configuration() {
     let files = Files::new();
     let first = files.import("config.json", version_6().to_string());
-    assert_eq!(first.notes.iter().filter(|note| note.matters).count(), 0, "{:?}", first.notes);
+    assert_eq!(first.notes.iter().filter(|note| note.breaking).count(), 0, "{:?}", first.notes);
     for (tree, version) in [(version_6(), 6), (version_5(), 5)] {
         let toml = toml::to_string(&tree).expect("no null in it");
         let yaml = as_yaml(&tree, 0);
         for (name, text) in [("a.json", tree.to_string()), ("a.toml", toml), ("a.yaml", yaml)] {
-            let made = files.import(name, text);
+            let imported = files.import(name, text);
             assert!(
-                made.text.contains(&format!("{name} of Centrifugo {version} by")),
+                imported.text.contains(&format!("{name} of Centrifugo {version} by")),
                 "{}",
-                made.text
+                imported.text
             );
-            assert_eq!(content(&made.text), content(&first.text), "{name}");
+            assert_eq!(without_comments(&imported.text), without_comments(&first.text), "{name}");
         }
     }
-    let config = Config::of_text(&first.text).expect("a sound configuration");
+    let config = Config::from_toml(&first.text).expect("a sound configuration");
     assert_eq!(config.listen.to_string(), "127.0.0.1:9000");
     assert_eq!(config.admin_listen.map(|it| it.to_string()).as_deref(), Some("127.0.0.1:9001"));
     assert_eq!(config.client.allowed_origins, ["https://*.example.org"]);
@@ -191,23 +191,24 @@ fn both_versions_in_all_formats_give_the_same_sound_configuration() {
     assert_eq!((chat.history_size, chat.history_ttl), (50, Duration::from_secs(30 * 24 * 3600)));
     assert!(chat.recovery && chat.presence && chat.join_leave);
     assert!(chat.allow_tags_filter && chat.delta);
-    assert_eq!(chat.rights.publish, Holders { subscribers: true, ..Holders::default() });
-    assert_eq!(chat.rights.presence, Holders { clients: true, ..Holders::default() });
+    assert_eq!(chat.rights.publish, Grantees { subscribers: true, ..Grantees::default() });
+    assert_eq!(chat.rights.presence, Grantees { clients: true, ..Grantees::default() });
     assert!(
-        config.channels.plain.rights.subscribe.clients && !config.channels.plain.allow_subscribe
+        config.channels.without_namespace.rights.subscribe.clients
+            && !config.channels.without_namespace.allow_subscribe
     );
 }
 
 /// YAML in blocks, with plain texts where they are allowed, as people write it.
 fn as_yaml(value: &Value, depth: usize) -> String {
-    let margin = "  ".repeat(depth);
+    let indent = "  ".repeat(depth);
     match value {
         Value::Object(table) => {
             let pairs = table.iter().map(|(key, value)| match value {
                 Value::Object(_) | Value::Array(_) => {
-                    format!("\n{margin}{key}:{}", as_yaml(value, depth + 1))
+                    format!("\n{indent}{key}:{}", as_yaml(value, depth + 1))
                 }
-                _ => format!("\n{margin}{key}: {}", as_yaml(value, 0)),
+                _ => format!("\n{indent}{key}: {}", as_yaml(value, 0)),
             });
             pairs.collect()
         }
@@ -215,9 +216,9 @@ fn as_yaml(value: &Value, depth: usize) -> String {
             let each = list.iter().map(|value| match value {
                 Value::Object(_) => {
                     let inner = as_yaml(value, depth + 1);
-                    format!("\n{margin}- {}", inner.trim_start())
+                    format!("\n{indent}- {}", inner.trim_start())
                 }
-                _ => format!("\n{margin}- {}", as_yaml(value, 0)),
+                _ => format!("\n{indent}- {}", as_yaml(value, 0)),
             });
             each.collect()
         }
@@ -227,21 +228,24 @@ fn as_yaml(value: &Value, depth: usize) -> String {
 }
 
 #[test]
-fn files_are_read_as_editors_save_them() {
+fn bom_crlf_key_case_and_a_missing_extension_are_tolerated() {
     let files = Files::new();
     let text = serde_json::to_string_pretty(&version_5()).expect("a tree");
     let first = files.import("config.json", &text);
-    let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    assert_eq!(files.import("config.json", marked), first);
-    let capitals = text.replace("\"port\"", "\"Port\"").replace("\"api_key\"", "\"API_KEY\"");
-    assert_eq!(files.import("config.json", capitals), first);
-    assert_eq!(content(&files.import("config", &text).text), content(&first.text));
+    let with_bom = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    assert_eq!(files.import("config.json", with_bom), first);
+    let mixed_case = text.replace("\"port\"", "\"Port\"").replace("\"api_key\"", "\"API_KEY\"");
+    assert_eq!(files.import("config.json", mixed_case), first);
+    assert_eq!(
+        without_comments(&files.import("config", &text).text),
+        without_comments(&first.text)
+    );
 }
 
 #[test]
-fn what_is_no_file_of_centrifugo_is_refused_with_the_reason() {
+fn a_non_centrifugo_file_is_rejected_with_the_reason() {
     let files = Files::new();
-    for (name, text, said) in [
+    for (name, text, expected) in [
         (
             "a.json",
             "{\"port\": 1,\n \"api_key\": \"hidden\" \"x\"}",
@@ -260,35 +264,35 @@ fn what_is_no_file_of_centrifugo_is_refused_with_the_reason() {
         ("a.toml", "[namespaces.chat]\npresence = true", "it is a configuration of Orbweb already"),
         ("a", "\u{1}\u{2}: [", "it is neither JSON nor YAML nor TOML"),
     ] {
-        let refusal = files.refusal(name, text);
-        assert!(refusal.starts_with(&format!("cannot import FILE: {said}")), "{refusal}");
-        assert!(!refusal.contains("hidden"), "{refusal}");
+        let error = files.import_error(name, text);
+        assert!(error.starts_with(&format!("cannot import FILE: {expected}")), "{error}");
+        assert!(!error.contains("hidden"), "{error}");
     }
-    let wide: Vec<u8> = "{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert!(files.refusal("a.json", wide).contains("save it as UTF-8"));
+    let utf16: Vec<u8> = "{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert!(files.import_error("a.json", utf16).contains("save it as UTF-8"));
     let missing = import(&files.0.path().join("none.json"), CLUSTER_SECRET, &BTreeMap::new())
         .expect_err("no file");
     assert!(missing.to_string().contains("No such file"), "{missing}");
 }
 
 #[test]
-fn a_limit_for_clients_never_limits_services() {
-    let usual = Config::default().bounds.message_bytes();
-    for (given, taken, matters) in [
-        (4096, usual, Some(false)),
-        (65_536, usual, None),
+fn the_client_message_limit_never_restricts_backends() {
+    let default = Config::default().bounds.message_bytes();
+    for (input, expected, breaking) in [
+        (4096, default, Some(false)),
+        (65_536, default, None),
         (100_000, 100_000, None),
         (1_000_000, 256 << 10, Some(true)),
     ] {
-        let (config, notes) = imported(&json!({"websocket_message_size_limit": given}));
-        assert_eq!(config.bounds.message_bytes(), taken, "{given}");
-        assert_eq!(noted(&notes, "websocket_message_size_limit", " KiB"), matters, "{given}");
+        let (config, notes) = import_json(&json!({"websocket_message_size_limit": input}));
+        assert_eq!(config.bounds.message_bytes(), expected, "{input}");
+        assert_eq!(find_note(&notes, "websocket_message_size_limit", " KiB"), breaking, "{input}");
     }
 }
 
 #[test]
-fn a_number_out_of_range_becomes_the_nearest_one() {
-    for (given, taken, fits) in [
+fn an_out_of_range_number_is_clamped() {
+    for (input, expected, in_range) in [
         (5000, 1000, false),
         (i64::MAX, 1000, false),
         // The inbox of a user counts here.
@@ -296,46 +300,46 @@ fn a_number_out_of_range_becomes_the_nearest_one() {
         (3, 4, true),
         (i64::MIN, 2, false),
     ] {
-        let (config, notes) = imported(&json!({"client_channel_limit": given}));
-        assert_eq!(config.bounds.channels_max, taken, "{given}");
-        let said = format!("from 2 to 1000, so {taken} was taken");
-        let told = noted(&notes, "client_channel_limit", &said);
-        assert_eq!(told, (!fits).then_some(true), "{notes:?}");
+        let (config, notes) = import_json(&json!({"client_channel_limit": input}));
+        assert_eq!(config.bounds.channels_max, expected, "{input}");
+        let expected = format!("from 2 to 1000, so {expected} was taken");
+        let note = find_note(&notes, "client_channel_limit", &expected);
+        assert_eq!(note, (!in_range).then_some(true), "{notes:?}");
     }
-    let (config, notes) = imported(
+    let (config, notes) = import_json(
         &json!({"client": {"queue_max_size": 1000, "expired_close_delay": "1m", "ping_interval": "1ms", "pong_timeout": "500ms"}}),
     );
     assert_eq!(config.bounds.unread_max.0, 64 << 10, "{notes:?}");
     assert_eq!(config.client.expired_close_delay.as_secs(), 30, "{notes:?}");
     assert_eq!(config.client.ping_interval.as_secs(), 1, "{notes:?}");
-    assert!(noted(&notes, "client.expired_close_delay", "so \"30s\" was taken").is_some());
+    assert!(find_note(&notes, "client.expired_close_delay", "so \"30s\" was taken").is_some());
 }
 
 #[test]
-fn tokens_are_accepted_with_every_algorithm_that_centrifugo_takes() {
+fn every_token_algorithm_of_centrifugo_stays_accepted() {
     let algorithms = |file: Value| {
-        let (config, notes) = imported(&file);
+        let (config, notes) = import_json(&file);
         let keys = config.token.keys.iter().map(|key| {
             let secret = key.key.as_ref().map_or("", |key| key.expose());
-            Key::read(None, key.algorithm, secret).expect("a node takes it");
+            Key::parse(None, key.algorithm, secret).expect("a node takes it");
             (key.algorithm.name(), secret.len())
         });
         (keys.collect::<Vec<_>>(), notes.len())
     };
-    let (middle, long) = ("m".repeat(48), "l".repeat(64));
-    let both = json!({"token": {"hmac_secret_key": long, "hmac_previous_secret_key": middle}});
+    let (medium, long) = ("m".repeat(48), "l".repeat(64));
+    let both = json!({"token": {"hmac_secret_key": long, "hmac_previous_secret_key": medium}});
     let expected = vec![("HS384", 48), ("HS256", 48), ("HS384", 64), ("HS512", 64)];
     assert_eq!(algorithms(json!({ "client": both })), (expected, 1), "HS512 needs 64 bytes");
     assert_eq!(algorithms(json!({"token_hmac_secret_key": KEY})), (Vec::new(), 1));
-    let over = json!({"client": {"token": {
+    let expired = json!({"client": {"token": {
         "hmac_previous_secret_key": long,
         "hmac_previous_secret_key_valid_until": 1_700_000_000,
     }}});
-    assert_eq!(algorithms(over), (Vec::new(), 0), "Centrifugo has stopped taking it");
+    assert_eq!(algorithms(expired), (Vec::new(), 0), "Centrifugo has stopped taking it");
 }
 
 #[test]
-fn a_channel_whose_backend_decided_is_open_to_nobody() {
+fn a_proxied_channel_does_not_become_open_to_clients() {
     let options = json!({
         "name": "chat",
         "allow_subscribe_for_client": true,
@@ -344,33 +348,36 @@ fn a_channel_whose_backend_decided_is_open_to_nobody() {
         "proxy_publish": true,
         "allow_user_limited_channels": true,
     });
-    let (config, notes) = imported(&json!({"namespaces": [options]}));
-    let rights = config.channels.namespaces["chat"].rights;
-    assert!(!rights.subscribe.clients && !rights.publish.clients && rights.named_users);
+    let (config, notes) = import_json(&json!({"namespaces": [options]}));
+    let permissions = config.channels.namespaces["chat"].rights;
+    assert!(
+        !permissions.subscribe.clients && !permissions.publish.clients && permissions.named_users
+    );
     assert_eq!(notes.len(), 2, "{notes:?}");
 }
 
 #[test]
-fn options_that_need_others_come_only_with_them() {
+fn dependent_options_are_imported_only_with_their_prerequisites() {
     let group = |options: Value| {
-        let (config, notes) = imported(&options);
-        (config.channels.plain, notes.len())
+        let (config, notes) = import_json(&options);
+        (config.channels.without_namespace, notes.len())
     };
-    let rights = json!({
+    let permissions = json!({
         "allow_history_for_client": true,
         "allow_presence_for_subscriber": true,
         "join_leave": true,
         "force_recovery": true,
     });
-    assert_eq!(group(rights), (Namespace::default(), 1), "nobody could ask for `join_leave`");
+    assert_eq!(group(permissions), (Namespace::default(), 1), "nobody could ask for `join_leave`");
     let (plain, notes) = group(json!({"presence": "yes", "allow_subscribe_for_client": "maybe"}));
     assert_eq!((plain, notes), (Namespace::default(), 1), "the same reason is told once");
     let (plain, notes) = group(json!({"history_size": 1_000_000, "history_ttl": "1h"}));
     assert_eq!((plain.history_size, plain.recovery, notes), (100_000, false, 1));
     let (plain, notes) = group(json!({"history_size": 10}));
     assert_eq!((plain.history_size, notes), (0, 1));
-    let asked = json!({"presence": true, "join_leave": true, "allow_presence_for_client": true});
-    let (plain, notes) = group(asked);
+    let on_request =
+        json!({"presence": true, "join_leave": true, "allow_presence_for_client": true});
+    let (plain, notes) = group(on_request);
     assert!(plain.join_leave && notes == 1, "all are told");
 }
 
@@ -381,22 +388,22 @@ fn personal_channels_become_inboxes() {
         "user_personal_channel_namespace": "own",
         "namespaces": [{"name": "own", "history_size": 7, "history_ttl": "60s", "presence": true}],
     });
-    let (config, notes) = imported(&file);
+    let (config, notes) = import_json(&file);
     let inbox = &config.channels.inbox;
     assert_eq!((inbox.history_size, inbox.history_ttl.as_secs(), inbox.presence), (7, 60, true));
-    assert!(notes.iter().any(|note| note.why.contains("is `#USER`")), "{notes:?}");
-    let (config, _) = imported(&json!({"user_subscribe_to_personal": true}));
+    assert!(notes.iter().any(|note| note.reason.contains("is `#USER`")), "{notes:?}");
+    let (config, _) = import_json(&json!({"user_subscribe_to_personal": true}));
     assert_eq!(config.channels.inbox, Config::default().channels.inbox);
 }
 
 #[test]
-fn a_file_that_says_nothing_gives_the_defaults_of_centrifugo() {
-    let (config, notes) = imported(&json!({"engine": "memory"}));
+fn a_minimal_file_gives_the_centrifugo_defaults() {
+    let (config, notes) = import_json(&json!({"engine": "memory"}));
     assert_eq!(config.listen.to_string(), "0.0.0.0:8000");
     assert_eq!((config.secret.is_some(), notes.len()), (false, 0));
-    let usual = Config { listen: config.listen, ..Config::default() };
-    let usual = Config { name: config.name.clone(), token: config.token.clone(), ..usual };
-    assert_eq!(without_origins(config), usual);
+    let default = Config { listen: config.listen, ..Config::default() };
+    let default = Config { name: config.name.clone(), token: config.token.clone(), ..default };
+    assert_eq!(without_origins(config), default);
 }
 
 #[test]
@@ -411,7 +418,7 @@ fn the_table_of_a_consumer_becomes_the_outbox() {
         json!({"name": name, "enabled": enabled, "type": "postgresql", "postgresql": postgresql})
     };
     let tls = json!({"enabled": true, "server_ca_pem": "/etc/ca.pem", "cert_pem": "/etc/me.pem"});
-    let (config, notes) = imported(&json!({"client": {}, "consumers": [
+    let (config, notes) = import_json(&json!({"client": {}, "consumers": [
         consumer("old", false, json!({})),
         consumer("chat", true, json!({"tls": tls})),
         consumer("more", true, json!({})),
@@ -420,30 +427,30 @@ fn the_table_of_a_consumer_becomes_the_outbox() {
     let database = outbox.database.as_ref().expect("a database").expose();
     assert_eq!((database, &*outbox.table), ("postgres://chat@db/chat", "app.chat_outbox"));
     assert_eq!(outbox.ca.as_deref(), Some(Path::new("/etc/ca.pem")));
-    for (name, said, matters) in [
+    for (name, expected, breaking) in [
         ("consumers.old", "left out", false),
         ("consumers.chat", "ALTER TABLE app.chat_outbox ADD COLUMN error text", true),
         ("consumers.chat", "notify the channel `chat_outbox`", true),
         ("consumers.chat.postgresql.tls.cert_pem", "no certificate of their own", true),
         ("consumers.more", "one table", true),
     ] {
-        assert_eq!(noted(&notes, name, said), Some(matters), "{name}: {notes:?}");
+        assert_eq!(find_note(&notes, name, expected), Some(breaking), "{name}: {notes:?}");
     }
     let direct = json!({"partition_notification_dsn": "postgres://chat@direct/chat"});
     let (config, _) =
-        imported(&json!({"client": {}, "consumers": [consumer("chat", true, direct)]}));
+        import_json(&json!({"client": {}, "consumers": [consumer("chat", true, direct)]}));
     let database = config.outbox.database.expect("a database");
     assert_eq!(database.expose(), "postgres://chat@direct/chat", "it goes round the pooler");
 }
 
 #[test]
-fn apps_that_speak_pusher_are_taken_over() {
-    let folder = TempDir::new().expect("a folder");
+fn pusher_apps_are_imported() {
+    let dir = TempDir::new().expect("a folder");
     let imported = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, text).expect("a writable folder");
-        let made = import(&path, "", &BTreeMap::new()).expect("a sound file");
-        (made.config.expect("a sound configuration"), made.notes)
+        let result = import(&path, "", &BTreeMap::new()).expect("a sound file");
+        (result.config.expect("a sound configuration"), result.notes)
     };
     let laravel = "APP_NAME=\"My App\"\nREVERB_APP_ID=1\nREVERB_APP_KEY=k\nREVERB_APP_SECRET=s\nREVERB_SERVER_PORT=8080\nVITE_REVERB_APP_KEY=\"${REVERB_APP_KEY}\"\n";
     let (config, notes) = imported(".env", laravel);
@@ -460,5 +467,5 @@ fn apps_that_speak_pusher_are_taken_over() {
     assert_eq!((&*apps[1].namespace, &*apps[1].user_prefix), ("a-b", "a-b:"));
     let hooks = apps.iter().map(|app| config.hook(&app.webhooks).expect("a hook").url.as_str());
     assert_eq!(hooks.collect::<Vec<_>>(), ["http://a/", "http://b/"]);
-    assert_eq!(notes.iter().map(|note| note.matters).collect::<Vec<_>>(), [true]);
+    assert_eq!(notes.iter().map(|note| note.breaking).collect::<Vec<_>>(), [true]);
 }

@@ -3,8 +3,8 @@ use super::*;
 
 const KEY: &str = "0123456789abcdef";
 
-fn path_of(given: &Given) -> String {
-    given.path().to_str().expect("UTF-8").to_owned()
+fn path_of(sources: &Sources) -> String {
+    sources.path().to_str().expect("UTF-8").to_owned()
 }
 
 /// The error for a file with this text, without its path.
@@ -16,11 +16,11 @@ fn error_of(key: &str, text: &str) -> String {
 }
 
 #[test]
-fn a_file_of_the_highest_layer_wins_over_a_secret() {
+fn a_secret_file_in_a_higher_layer_overrides_an_inline_secret() {
     let secret = file(SECRET);
     let path = secret.path();
     let both = |env: &str, flag_key: &str| {
-        Given::default().env(env, SECRET).flag(flag_key, path.to_str().expect("UTF-8")).config()
+        Sources::default().env(env, SECRET).flag(flag_key, path.to_str().expect("UTF-8")).config()
     };
     let config = both("ORBWEB_SECRET", "secret_file");
     assert_eq!((&config.secret, &config.secret_file), (&None, &Some(path.clone())));
@@ -29,26 +29,26 @@ fn a_file_of_the_highest_layer_wins_over_a_secret() {
 }
 
 #[test]
-fn keys_of_clients_and_callers_come_from_files() {
+fn token_and_api_keys_are_read_from_files() {
     let (token, keys) = (
         file("\u{feff} 0123456789abcdef0123456789abcdef \r\n"),
         file("# for the shop\r\nfedcba9876543210\r\n\r\n  0123456789abcdef\t# new\r\n"),
     );
-    let given = file(&format!("[api]\nkeys = [\"{}\"]", "x".repeat(16)))
+    let sources = file(&format!("[api]\nkeys = [\"{}\"]", "x".repeat(16)))
         .env("ORBWEB_API_KEYS_FILE", &path_of(&keys))
         .flag("token.hmac_secret_file", &path_of(&token));
-    let config = given.config();
+    let config = sources.config();
     assert_eq!(config.warnings(), [""; 0], "clients can connect");
     let config = config.read_secrets().expect("sound files");
     let token = config.token.hmac_secret.as_ref().expect("was read");
     assert_eq!(token.expose(), "0123456789abcdef0123456789abcdef");
-    let keys: Vec<&str> = config.api.keys.secrets().map(SecretText::expose).collect();
+    let keys: Vec<&str> = config.api.keys.secrets().map(SecretString::expose).collect();
     assert_eq!(keys, ["fedcba9876543210", KEY]);
 }
 
 #[test]
-fn unfit_files_are_named_with_key_and_reason() {
-    for (key, text, said) in [
+fn unusable_files_are_reported_with_key_and_reason() {
+    for (key, text, expected) in [
         ("secret_file", "\n", "the file is empty"),
         ("secret_file", "c2hvcnQ=", "the secret has 5 bytes, at least 16 are needed; make one"),
         ("token.hmac_secret_file", "short", "it must hold text of at least 32 bytes"),
@@ -58,41 +58,41 @@ fn unfit_files_are_named_with_key_and_reason() {
         ("api.keys_file", "0123456789abcdef new", "line 1 must be a key of at least 16"),
     ] {
         let error = error_of(key, text);
-        let begin = format!("cannot use FILE, which `{key}` names: {said}");
-        assert!(error.starts_with(&begin), "{error}");
+        let prefix = format!("cannot use FILE, which `{key}` names: {expected}");
+        assert!(error.starts_with(&prefix), "{error}");
     }
 }
 
 #[test]
-fn all_unfit_secrets_are_told_at_once() {
+fn all_invalid_secrets_are_reported_at_once() {
     let config = flag("secret", "password").flag("api.keys_file", "/nonexistent/keys").config();
     let error = config.read_secrets().expect_err("unfit").to_string();
     let [secret, keys] = error.lines().collect::<Vec<_>>()[..] else { panic!("{error}") };
     assert!(secret.starts_with("`secret`: the secret has 6 bytes"), "{secret}");
-    let begin = "cannot use /nonexistent/keys, which `api.keys_file` names: No such file";
-    assert!(keys.starts_with(begin), "{keys}");
+    let prefix = "cannot use /nonexistent/keys, which `api.keys_file` names: No such file";
+    assert!(keys.starts_with(prefix), "{keys}");
 }
 
 #[test]
-fn examples_of_the_documentation_are_no_secrets() {
-    let shown = "[token]\nhmac_secret = \"at least 32 bytes, shared with whoever issues tokens\"\n\
+fn example_secrets_from_the_documentation_cause_warnings() {
+    let examples = "[token]\nhmac_secret = \"at least 32 bytes, shared with whoever issues tokens\"\n\
                  [api]\nkeys = [\"0123456789abcdef\", \"at-least-16-printable-characters\"]";
-    let warnings = file(shown).config().warnings();
+    let warnings = file(examples).config().warnings();
     let [token, api] = &warnings[..] else { panic!("{warnings:?}") };
     assert!(token.contains("`token.hmac_secret`") && token.contains("tokens for any user"));
     assert!(api.contains("`api.keys`") && api.contains("orbweb secret"), "{api}");
-    assert_eq!(file(shown).flag("dev", "true").config().published_secrets(), [""; 0]);
+    assert_eq!(file(examples).flag("dev", "true").config().example_secret_warnings(), [""; 0]);
 }
 
 #[test]
-fn keys_with_a_name_stand_beside_a_file_of_others() {
+fn named_keys_can_be_combined_with_a_key_file() {
     let others = file("fedcba9876543210");
     let named = |secret: &str| {
         let key = format!("{{ name = \"shop\", rights = [\"publish\"], secret = \"{secret}\" }}");
         file(&format!("[api]\nkeys = [{key}]\nkeys_file = \"{}\"", path_of(&others)))
     };
     let config = named(KEY).config().read_secrets().expect("sound files");
-    let secrets: Vec<&str> = config.api.keys.secrets().map(SecretText::expose).collect();
+    let secrets: Vec<&str> = config.api.keys.secrets().map(SecretString::expose).collect();
     assert_eq!(secrets, ["fedcba9876543210", KEY]);
     let error = named("fedcba9876543210").config().read_secrets().expect_err("there twice");
     assert!(error.to_string().contains("the secret of the key `shop` is there twice"), "{error}");

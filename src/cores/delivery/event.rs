@@ -7,23 +7,24 @@ use smallvec::SmallVec;
 
 use super::shared::Shared;
 use crate::ownership::MissingValues;
-use crate::ownership::copies::CopyReport;
-use crate::ownership::headroom::{Headroom, HeldBytes};
-pub use crate::ownership::out::Sending;
-use crate::ownership::outlook::Outlook;
-use crate::ownership::owner::Counts;
-pub use crate::ownership::telling::TELL_AGAIN_MS;
+use crate::ownership::headroom::{Headroom, MemoryBreakdown};
+pub use crate::ownership::output::OutgoingFrame;
+use crate::ownership::owner::SlotCounters;
+use crate::ownership::replication_report::ReplicationReport;
+use crate::ownership::state::ClusterState;
+pub use crate::ownership::webhooks::REDELIVERY_MS;
 use crate::protocol::backend::EventBatch;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{ClientId, Incarnation, Position, Slot};
 use crate::protocol::message::{ClientInfo, Message};
-pub use crate::protocol::message::{History, Recover};
+pub use crate::protocol::message::{HistoryQuery, Recover};
 use crate::protocol::peer::{
-    Act, Answer, Body, Found, Order, PeerFrame, Query, Selection, SlotRange, Subscribed,
+    ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, OperationBody, PeerFrame,
+    Query, Response, SlotRange, Subscribed,
 };
-use crate::protocol::user::Revoked;
-use crate::protocol::value::{ValueAnswer, ValueReply};
+use crate::protocol::user::TokenRevocation;
+use crate::protocol::value::{ValueReply, ValueResponse};
 
 /// A shard of the gateway; the API has one of its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -39,15 +40,15 @@ pub struct RequestId {
 }
 
 /// Names something that a node asks of this one and its shards: that node, and its own number for it.
-pub type ErrandId = (Incarnation, u64);
+pub type RemoteRequestId = (Incarnation, u64);
 
 /// Something that happens to a node.
 #[derive(Debug)]
 pub enum Event {
     /// A client or the API wants something.
     Request(Request),
-    /// Nothing has happened, and the cores have more to do: see `Core::is_searching`.
-    GoOn,
+    /// Nothing has happened, and the cores have more to do: see `StateMachine::is_searching`.
+    ContinueSearch,
     /// Frames from a peer's cores, in the order of one lane of one link.
     Frames {
         /// The peer, as its certificate proves.
@@ -60,11 +61,11 @@ pub enum Event {
     /// The link to this node has ended: frames to and from it were lost, and more may be.
     LinkDown(Incarnation),
     /// Membership changed.
-    Outlook(Arc<Outlook>),
+    ClusterState(Arc<ClusterState>),
     /// Nodes with little or no room for more that they would have to keep. All others have enough.
-    Rooms(BTreeMap<Incarnation, Headroom>),
-    /// The operator's backend has confirmed a batch of events; see [`Action::Tell`].
-    Told {
+    Headroom(BTreeMap<Incarnation, Headroom>),
+    /// The operator's backend has confirmed a batch of events; see [`Action::DispatchWebhooks`].
+    WebhooksAcked {
         /// The slot of the batch.
         slot: Slot,
         /// Its number.
@@ -72,11 +73,11 @@ pub enum Event {
     },
     /// The disk has this batch of the journal and all before it. Needed only for an awaited
     /// [`Batch`](crate::ownership::journal::Batch).
-    Stored(u64),
+    JournalSynced(u64),
     /// This node is to leave: hand over what it owns.
     Leave,
     /// An operator gives up the values that only missing nodes have. The slots go on with what is here.
-    GiveUpValues,
+    AbandonValues,
     /// Time has passed; due work is done. Comes every [`TICK_MS`].
     Tick,
 }
@@ -94,12 +95,12 @@ pub struct Request {
     /// The channel's configuration here.
     pub options: ChannelOptions,
     /// The request itself.
-    pub ask: Ask,
+    pub kind: RequestKind,
 }
 
 /// A request about a channel. Each is answered once, except `Unsubscribe` and `Echo`.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum RequestKind {
     /// Deliver the channel to `client`. Answered by [`Reply::Subscribed`].
     Subscribe {
         /// The connection. It has at most one subscription to a channel.
@@ -116,29 +117,29 @@ pub enum Ask {
     },
     /// Publish, or change the record of the user whose inbox the channel is, or remove the channel's history, or change
     /// values. Answered by [`Reply::Published`], [`Reply::Changed`] or [`Reply::Values`].
-    Operation(Body),
+    Operation(OperationBody),
     /// Ask the owner something that changes nothing. Answered by [`Reply::Read`] or [`Reply::Value`].
     Read(Query),
     /// Publish to a channel without history. Answered by [`Reply::Published`] when the owner has taken the
     /// publication. Later publications, at any node, then come behind it.
     Fanout(Arc<Message>),
     /// The API asks this about an inbox, after it has subscribed the user to this channel or unsubscribed the
-    /// user. Answered by [`Reply::Heeded`] when the user's connections have followed.
-    Heed(Channel),
+    /// user. Answered by [`Reply::Applied`] when the user's connections have followed.
+    AwaitApplied(Channel),
     /// The API wants something done at connections, or asks about them; the request's channel doesn't matter.
-    /// Answered by [`Reply::Ordered`].
-    Order(Arc<Order>),
-    /// A shard has carried out a [`DeliveryBody::Order`]. Not answered.
-    Obeyed {
+    /// Answered by [`Reply::Control`].
+    Control(Arc<ControlCommand>),
+    /// A shard has carried out a [`DeliveryBody::Control`]. Not answered.
+    ControlDone {
         /// The value that the order carried.
-        of: ErrandId,
-        /// A description of each connection that it concerned; see [`Found::Connections`].
+        remote_id: RemoteRequestId,
+        /// A description of each connection that it concerned; see [`ControlResult::Connections`].
         connections: Vec<Bytes>,
     },
     /// A shard has done all that it was told before [`Action::Echo`]. Not answered.
     Echo {
         /// The value that [`Action::Echo`] carried.
-        of: ErrandId,
+        remote_id: RemoteRequestId,
     },
 }
 
@@ -155,7 +156,7 @@ pub enum Reply {
         copies: u8,
     },
     /// The owner's answer to a question.
-    Read(Shared<Answer>),
+    Read(Shared<Response>),
     /// A user's record was changed, or a history was removed.
     Changed {
         /// Nodes that hold the change.
@@ -164,28 +165,28 @@ pub enum Reply {
     /// The owner's reply to a change of values.
     Values(ValueReply),
     /// The owner's answer to a question about values.
-    Value(ValueAnswer),
+    Value(ValueResponse),
     /// A user's connections follow its record.
-    Heeded,
+    Applied,
     /// An order was carried out.
-    Ordered {
+    Control {
         /// The findings of each node.
-        found: Vec<(Incarnation, Found)>,
+        results: Vec<(Incarnation, ControlResult)>,
         /// If all nodes were asked something, the names of those that didn't answer.
-        silent: Vec<String>,
+        unresponsive: Vec<String>,
     },
     /// The request failed. If the code is temporary, it may have been done all the same.
     Failed(ErrorCode),
 }
 
-impl From<Answer> for Reply {
-    fn from(answer: Answer) -> Self {
-        match answer {
-            Answer::Subscribed(subscribed) => Self::Subscribed(subscribed),
-            Answer::Taken => Self::Published { position: None, copies: 0 },
-            Answer::Failed(code) => Self::Failed(code),
-            Answer::Value(answer) => Self::Value(answer),
-            answer => Self::Read(answer.into()),
+impl From<Response> for Reply {
+    fn from(response: Response) -> Self {
+        match response {
+            Response::Subscribed(subscribed) => Self::Subscribed(subscribed),
+            Response::Accepted => Self::Published { position: None, copies: 0 },
+            Response::Failed(code) => Self::Failed(code),
+            Response::Value(response) => Self::Value(response),
+            response => Self::Read(response.into()),
         }
     }
 }
@@ -214,12 +215,12 @@ pub enum DeliveryBody {
         new_epoch_after: Option<Position>,
         /// Whether to tell the epoch to clients that learn it from publications, even without
         /// `new_epoch_after`.
-        tells_epoch: bool,
+        include_epoch: bool,
     },
     /// All subscribers here have reached this position without a delivery: what lies between came to them
     /// under other names. Clients that learn epochs from publications learn this one with the next
     /// publication. Clients that learn epochs by subscribing again are asked to do so.
-    Reached(Position),
+    PositionAdvanced(Position),
     /// A client subscribed.
     Join(ClientInfo),
     /// A client is gone.
@@ -227,25 +228,25 @@ pub enum DeliveryBody {
     /// The channels to which the inbox's user is subscribed now.
     Subscriptions(Vec<Channel>),
     /// The tokens that connections of the inbox's user may not have.
-    Revoked(Vec<Revoked>),
-    /// An order for connections of the inbox's user, to be answered by [`Ask::Obeyed`], also if there are none.
-    Order {
+    Revoked(Vec<TokenRevocation>),
+    /// An order for connections of the inbox's user, to be answered by [`RequestKind::ControlDone`], also if there are none.
+    Control {
         /// Comes back in the answer.
-        of: ErrandId,
+        remote_id: RemoteRequestId,
         /// Which connections.
-        selection: Selection,
+        selection: ConnectionSelector,
         /// The act to carry out.
-        act: Act,
+        action: ConnectionAction,
     },
     /// The stream can't be continued here: all subscribers must subscribe again and recover.
-    Lost,
+    StreamLost,
 }
 
 impl DeliveryBody {
     /// A publication without a position.
-    pub fn plain(message: Arc<Message>) -> Self {
-        let (position, new_epoch_after, tells_epoch) = (None, None, false);
-        Self::Publication { message, position, new_epoch_after, tells_epoch }
+    pub fn ephemeral(message: Arc<Message>) -> Self {
+        let (position, new_epoch_after, include_epoch) = (None, None, false);
+        Self::Publication { message, position, new_epoch_after, include_epoch }
     }
 }
 
@@ -254,7 +255,7 @@ impl DeliveryBody {
 pub enum Action {
     /// Send a frame to other nodes. It is lost if there is no link or its backlog is
     /// full: the cores notice it by their own numbers.
-    Send(Sending),
+    Send(OutgoingFrame),
     /// Answer a request.
     Reply {
         /// The request.
@@ -269,21 +270,21 @@ pub enum Action {
         /// The delivery.
         delivery: Arc<Delivery>,
     },
-    /// Ask a shard for an [`Ask::Echo`]. The shard sends the echo after all requests that earlier deliveries
+    /// Ask a shard for an [`RequestKind::Echo`]. The shard sends the echo after all requests that earlier deliveries
     /// caused.
     Echo {
         /// The shard.
         shard: ShardId,
         /// The inbox whose subscribers were told something.
-        user: Channel,
+        inbox: Channel,
         /// Comes back in the echo.
-        of: ErrandId,
+        remote_id: RemoteRequestId,
     },
-    /// Tell the operator's backend these events. Answer with [`Event::Told`] once it has confirmed them all. They come
-    /// again after [`TELL_AGAIN_MS`], with another number, which then counts.
-    Tell(EventBatch),
+    /// Tell the operator's backend these events. Answer with [`Event::WebhooksAcked`] once it has confirmed them all. They come
+    /// again after [`REDELIVERY_MS`], with another number, which then counts.
+    DispatchWebhooks(EventBatch),
     /// Take a batch of the journal and write it now: something waits for it.
-    Store,
+    SyncJournal,
     /// This node owns nothing more and nobody needs it: it may exit.
     Drained,
     /// This node has a copy of all that it will own: it may become `up`.
@@ -292,13 +293,13 @@ pub enum Action {
 
 /// The cores' report on themselves, for status and metrics.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct CoreStatus {
+pub struct StateMachineStatus {
     /// The hash of the view to which all this belongs.
     pub view_hash: u64,
     /// Slots owned now.
     pub slots_owned: u32,
     /// The owned slots, in order.
-    pub owned: Arc<[SlotRange]>,
+    pub owned_ranges: Arc<[SlotRange]>,
     /// Slots being claimed now.
     pub slots_claiming: u32,
     /// Streams held here, as owner or not.
@@ -310,11 +311,11 @@ pub struct CoreStatus {
     /// Channels with subscribers here.
     pub channels: u64,
     /// How well others hold the owned slots.
-    pub copies: CopyReport,
+    pub replication: ReplicationReport,
     /// The slots whose latest values are with missing nodes.
     pub missing_values: MissingValues,
     /// The memory of the data held here, by its kinds.
-    pub held: HeldBytes,
+    pub stored_bytes: MemoryBreakdown,
     /// Counters since the start.
-    pub counts: Counts,
+    pub counters: SlotCounters,
 }

@@ -5,18 +5,18 @@ use std::ops::Bound;
 
 use smallvec::SmallVec;
 
+use super::channel_stats::TopChannels;
 use super::event::{RequestId, ShardId};
-use super::survey::Greatest;
-use crate::ownership::audience::{interest_digest, tops_digest};
-use crate::ownership::user::with_users;
+use crate::ownership::subscribers::{interest_digest, positions_digest};
+use crate::ownership::user::combine_user_digests;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{ClientId, Position, Slot};
 use crate::protocol::message::ClientInfo;
-use crate::protocol::peer::{ChannelInterest, FoundChannel};
+use crate::protocol::peer::{ChannelInterest, ChannelSummary};
 use crate::small_map::SmallMap;
 
 /// Channels in an answer to the API.
-pub const CHANNELS_FOUND_MAX: usize = 10_000;
+pub const SEARCH_RESULTS_MAX: usize = 10_000;
 
 /// Shards with subscribers.
 pub type Shards = SmallVec<[ShardId; 4]>;
@@ -32,9 +32,9 @@ pub struct Subscriber {
 
 /// A client whose subscription the owner hasn't answered.
 #[derive(Clone, Debug)]
-pub struct Joining {
+pub struct PendingSubscriber {
     /// The number of the question.
-    pub question: u64,
+    pub query_id: u64,
     /// The request that waits for the answer.
     pub request: RequestId,
     /// The information that presence is to show.
@@ -49,20 +49,20 @@ pub struct Interest {
     /// The clients that get its deliveries.
     pub subscribers: SmallMap<ClientId, Subscriber>,
     /// Clients whose subscriptions the owner hasn't answered.
-    pub joining: SmallMap<ClientId, Joining>,
+    pub pending: SmallMap<ClientId, PendingSubscriber>,
     /// How far the stream was delivered; `None` for ephemeral channels and before the first answer.
     pub position: Option<Position>,
     /// Of an ephemeral channel: the last publication with an idempotency key. After the death of an owner, the next one
     /// may send it again.
-    pub keyed: Option<Box<Position>>,
+    pub last_keyed_position: Option<Box<Position>>,
     /// Whether clients that learn epochs from publications may not know the position's epoch.
-    pub untold_epoch: bool,
+    pub epoch_unannounced: bool,
     /// The question that asks for missing publications, while it waits for its answer.
-    pub catching_up: Option<u64>,
+    pub catch_up_query: Option<u64>,
     /// Of an inbox or a status channel: the fingerprint of what local subscribers were told of its user.
-    pub user: Option<u64>,
+    pub user_digest: Option<u64>,
     /// The question that asks for `user`, while it waits for its answer.
-    pub asking: Option<u64>,
+    pub user_query: Option<u64>,
     shards: SmallVec<[(ShardId, u32); 2]>,
 }
 
@@ -81,8 +81,8 @@ impl Interest {
 
     /// Removes a subscriber.
     pub fn remove(&mut self, client: ClientId) {
-        let Some(gone) = self.subscribers.remove(&client) else { return };
-        if let Some((_, count)) = self.shards.iter_mut().find(|(id, _)| *id == gone.shard) {
+        let Some(removed) = self.subscribers.remove(&client) else { return };
+        if let Some((_, count)) = self.shards.iter_mut().find(|(id, _)| *id == removed.shard) {
             *count -= 1;
         }
         self.shards.retain(|(_, count)| *count > 0);
@@ -95,19 +95,19 @@ impl Interest {
 
     /// Whether no client here wants the channel any more.
     pub fn is_empty(&self) -> bool {
-        self.subscribers.is_empty() && self.joining.is_empty()
+        self.subscribers.is_empty() && self.pending.is_empty()
     }
 
     /// The clients that presence shows, also those whose subscription the owner hasn't answered yet. Their
     /// questions reach the owner before this interest does, and it must not drop them again.
-    fn shown(&self) -> BTreeMap<ClientId, &ClientInfo> {
-        let here = self.subscribers.iter().filter_map(|(c, s)| Some((*c, s.info.as_deref()?)));
-        let joining = self.joining.iter().filter_map(|(c, j)| Some((*c, j.info.as_deref()?)));
-        here.chain(joining).collect()
+    fn presence(&self) -> BTreeMap<ClientId, &ClientInfo> {
+        let active = self.subscribers.iter().filter_map(|(c, s)| Some((*c, s.info.as_deref()?)));
+        let pending = self.pending.iter().filter_map(|(c, p)| Some((*c, p.info.as_deref()?)));
+        active.chain(pending).collect()
     }
 
-    fn present(&self) -> Vec<ClientId> {
-        self.shown().into_keys().collect()
+    fn present_clients(&self) -> Vec<ClientId> {
+        self.presence().into_keys().collect()
     }
 }
 
@@ -155,46 +155,46 @@ impl Interests {
     }
 
     /// All channels, or those behind one of them.
-    pub fn behind(
+    pub fn iter_after(
         &self,
         last: Option<&(Slot, Channel)>,
     ) -> impl Iterator<Item = (Slot, &Channel, &Interest)> {
-        let rest = last.and_then(|(slot, channel)| {
-            let channels = self.slots.get(slot)?.behind(channel);
+        let same_slot = last.and_then(|(slot, channel)| {
+            let channels = self.slots.get(slot)?.iter_after(channel);
             Some(channels.map(|(channel, interest)| (*slot, channel, &**interest)))
         });
         let first = last.map_or(Bound::Unbounded, |(slot, _)| Bound::Excluded(*slot));
-        let others = self.slots.range((first, Bound::Unbounded));
-        let others = others.flat_map(|(slot, channels)| {
+        let later_slots = self.slots.range((first, Bound::Unbounded));
+        let later_slots = later_slots.flat_map(|(slot, channels)| {
             channels.iter().map(|(channel, interest)| (*slot, channel, &**interest))
         });
-        rest.into_iter().flatten().chain(others)
+        same_slot.into_iter().flatten().chain(later_slots)
     }
 
     /// Adds the channels of a slot with subscribers here, apart from those that are of one user. Returns how many it has
     /// looked at.
-    pub fn survey(&self, slot: Slot, rooms: &mut Greatest) -> usize {
-        let mut looked_at = 0;
-        for (channel, interest) in self.attached(slot) {
-            looked_at += 1;
+    pub fn collect_stats(&self, slot: Slot, by_subscribers: &mut TopChannels) -> usize {
+        let mut scanned = 0;
+        for (channel, interest) in self.iter_slot(slot) {
+            scanned += 1;
             if channel.user().is_none() {
-                rooms.note(interest.subscribers.len() as u64, channel, 0);
+                by_subscribers.record(interest.subscribers.len() as u64, channel, 0);
             }
         }
-        looked_at
+        scanned
     }
 
     /// Whether this node waits for an answer that tells the position of a channel's subscribers.
-    pub fn asks(&self, slot: Slot, channel: &Channel) -> bool {
+    pub fn awaits_position(&self, slot: Slot, channel: &Channel) -> bool {
         let interest = self.get(slot, channel);
-        interest.is_some_and(|i| !i.joining.is_empty() || i.catching_up.is_some())
+        interest.is_some_and(|i| !i.pending.is_empty() || i.catch_up_query.is_some())
     }
 
     /// One channel as a search finds it; none if it has no subscribers here.
-    pub fn found(&self, slot: Slot, channel: &Channel) -> Vec<FoundChannel> {
+    pub fn search_exact(&self, slot: Slot, channel: &Channel) -> Vec<ChannelSummary> {
         let clients = self.get(slot, channel).map_or(0, |interest| interest.subscribers.len());
         let clients = u32::try_from(clients).unwrap_or(u32::MAX);
-        let found = FoundChannel { channel: channel.clone(), clients };
+        let found = ChannelSummary { channel: channel.clone(), clients };
         Some(found).filter(|found| found.clients > 0).into_iter().collect()
     }
 
@@ -204,50 +204,51 @@ impl Interests {
     }
 
     /// The channels of a slot that have a position and for which no missing publications are asked for.
-    pub fn followed(&self, slot: Slot) -> Vec<Channel> {
+    pub fn resumable_channels(&self, slot: Slot) -> Vec<Channel> {
         let channels = self.slots.get(&slot).into_iter().flatten();
-        let followed = channels.filter(|(_, i)| i.position.is_some() && i.catching_up.is_none());
-        followed.map(|(channel, _)| channel.clone()).collect()
+        let resumable =
+            channels.filter(|(_, i)| i.position.is_some() && i.catch_up_query.is_none());
+        resumable.map(|(channel, _)| channel.clone()).collect()
     }
 
     /// The interest in a slot, as owners are told of it.
-    pub fn of(&self, slot: Slot) -> Vec<ChannelInterest> {
-        let attached = self.attached(slot);
-        attached
+    pub fn for_slot(&self, slot: Slot) -> Vec<ChannelInterest> {
+        let channels = self.iter_slot(slot);
+        channels
             .map(|(channel, interest)| ChannelInterest {
                 channel: channel.clone(),
                 options: interest.options,
                 position: interest.position,
-                present: interest.shown().into_values().cloned().collect(),
+                present: interest.presence().into_values().cloned().collect(),
             })
             .collect()
     }
 
-    /// The fingerprint of [`Interests::of`] without positions.
+    /// The fingerprint of [`Interests::for_slot`] without positions.
     pub fn digest(&self, slot: Slot) -> u64 {
-        interest_digest(self.attached(slot).map(|(channel, i)| (channel, i.present())))
+        interest_digest(self.iter_slot(slot).map(|(channel, i)| (channel, i.present_clients())))
     }
 
     /// The inboxes and status channels of a slot.
-    pub fn of_users(&self, slot: Slot) -> Vec<Channel> {
-        let channels = self.attached(slot).map(|(channel, _)| channel);
-        let of_users = channels.filter(|channel| channel.user().is_some());
-        of_users.cloned().collect()
+    pub fn user_channels(&self, slot: Slot) -> Vec<Channel> {
+        let channels = self.iter_slot(slot).map(|(channel, _)| channel);
+        let user_channels = channels.filter(|channel| channel.user().is_some());
+        user_channels.cloned().collect()
     }
 
     /// The fingerprint of the positions and of what was told of users; `None` while missing publications are
     /// asked for.
-    pub fn tops(&self, slot: Slot) -> Option<u64> {
-        if self.attached(slot).any(|(_, interest)| interest.catching_up.is_some()) {
+    pub fn positions_digest(&self, slot: Slot) -> Option<u64> {
+        if self.iter_slot(slot).any(|(_, interest)| interest.catch_up_query.is_some()) {
             return None;
         }
-        let positions = self.attached(slot).filter_map(|(c, i)| Some((c, i.position?)));
-        let users = self.attached(slot);
-        let users = users.map(|(c, i)| (c, i.user.unwrap_or(0)));
-        Some(with_users(tops_digest(positions), users))
+        let positions = self.iter_slot(slot).filter_map(|(c, i)| Some((c, i.position?)));
+        let users = self.iter_slot(slot);
+        let users = users.map(|(c, i)| (c, i.user_digest.unwrap_or(0)));
+        Some(combine_user_digests(positions_digest(positions), users))
     }
 
-    fn attached(&self, slot: Slot) -> impl Iterator<Item = (&Channel, &Interest)> {
+    fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = (&Channel, &Interest)> {
         let channels = self.slots.get(&slot).into_iter().flatten();
         channels.map(|(channel, interest)| (channel, &**interest))
     }

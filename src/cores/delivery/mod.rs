@@ -2,11 +2,11 @@
 //! request goes. Synchronous, without sockets, clock, entropy or tasks: `(event, now)` in, actions out.
 #![deny(clippy::disallowed_methods)]
 
-pub mod core;
+pub mod channel_stats;
 pub mod event;
 pub mod interest;
 pub mod operations;
 pub mod pattern;
 pub mod router;
 pub mod shared;
-pub mod survey;
+pub mod state_machine;

@@ -6,8 +6,8 @@ use super::event::RequestId;
 use crate::mutant::{Rule, without};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
-use crate::protocol::peer::{Body, Operation};
-use crate::protocol::time::{GIVEN_UP_MS, Millis};
+use crate::protocol::peer::{Operation, OperationBody};
+use crate::protocol::time::{Millis, OWNER_TIMEOUT_MS};
 
 /// Operations of this node's clients that may wait for owners, over all slots.
 pub const OPERATIONS_MAX: usize = 65_536;
@@ -16,12 +16,12 @@ pub const SLOT_OPERATIONS_MAX: usize = 8_192;
 /// Payload bytes that may wait for owners.
 pub const OPERATION_BYTES_MAX: usize = 128 << 20;
 /// How long an operation may wait.
-pub const OPERATION_MS: u64 = GIVEN_UP_MS;
+pub const OPERATION_TIMEOUT_MS: u64 = OWNER_TIMEOUT_MS;
 /// First pause before an unanswered operation is sent again; it doubles.
-pub const RETRY_MS: u64 = 250;
+pub const INITIAL_BACKOFF_MS: u64 = 250;
 
 /// Pause before the same rewind is made again.
-const REWIND_MS: u64 = 100;
+const REWIND_INTERVAL_MS: u64 = 100;
 
 /// A channel, as a request names it to the owner.
 #[derive(Clone, Debug)]
@@ -36,34 +36,34 @@ pub struct Destination {
 
 /// An operation that waits for its answer.
 #[derive(Debug)]
-pub struct Pending {
+pub struct PendingOperation {
     number: u64,
     /// The request to answer.
     pub request: RequestId,
     to: Destination,
-    body: Body,
-    since: Millis,
+    body: OperationBody,
+    started_at: Millis,
     was_sent: bool,
     /// Whether it was sent to more than one node.
-    pub is_moved: bool,
+    pub was_rerouted: bool,
 }
 
 /// The operations of one slot.
 #[derive(Debug, Default)]
 struct Queue {
-    last: u64,
-    pending: VecDeque<Pending>,
+    last_number: u64,
+    pending: VecDeque<PendingOperation>,
     owner: Option<Incarnation>,
     /// When the first one that waits was sent last, or became the first.
-    sent: Millis,
-    retry_ms: u64,
+    sent_at: Millis,
+    backoff_ms: u64,
     /// After the last silence, only the first and the last operation were sent again.
     probed: bool,
     /// The owner has answered one since then.
-    answered: bool,
+    got_response: bool,
     /// The last rewind: from which number, and when. One lost frame causes many answers, and they are to
     /// cause one rewind only.
-    rewound: Option<(u64, Millis)>,
+    last_rewind: Option<(u64, Millis)>,
 }
 
 /// The queues of the slots that ever had an operation, by slot.
@@ -80,7 +80,7 @@ impl Queues {
     }
 
     /// The queue of a slot. It is made if there is none yet.
-    fn of(&mut self, slot: Slot) -> &mut Queue {
+    fn get_or_insert(&mut self, slot: Slot) -> &mut Queue {
         self.0.resize_with(self.0.len().max(slot.index() + 1), || None);
         self.0[slot.index()].get_or_insert_default()
     }
@@ -93,7 +93,7 @@ pub enum OperationsToSend {
     From(u64),
     /// The first and the last. An owner that lacks any says so. An owner that only waits for its followers
     /// isn't kept busy by all the others.
-    Ends,
+    FirstAndLast,
 }
 
 /// See the module.
@@ -101,7 +101,7 @@ pub enum OperationsToSend {
 pub struct Operations {
     queues: Queues,
     /// Slots with operations that wait.
-    waiting: BTreeSet<Slot>,
+    pending_slots: BTreeSet<Slot>,
     len: usize,
     bytes: usize,
     bytes_max: usize,
@@ -109,8 +109,8 @@ pub struct Operations {
 
 impl Default for Operations {
     fn default() -> Self {
-        let (queues, waiting) = (Queues::default(), BTreeSet::new());
-        Self { queues, waiting, len: 0, bytes: 0, bytes_max: OPERATION_BYTES_MAX }
+        let (queues, pending_slots) = (Queues::default(), BTreeSet::new());
+        Self { queues, pending_slots, len: 0, bytes: 0, bytes_max: OPERATION_BYTES_MAX }
     }
 }
 
@@ -120,11 +120,11 @@ impl Operations {
         &mut self,
         request: RequestId,
         to: Destination,
-        body: Body,
+        body: OperationBody,
         now: Millis,
     ) -> Option<u64> {
         let (slot, bytes) = (to.slot, body.len());
-        let queue = self.queues.of(slot);
+        let queue = self.queues.get_or_insert(slot);
         if self.len >= OPERATIONS_MAX
             || queue.pending.len() >= SLOT_OPERATIONS_MAX
             || self.bytes + bytes > self.bytes_max
@@ -133,82 +133,83 @@ impl Operations {
         }
         (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
         if queue.pending.is_empty() {
-            (queue.sent, queue.retry_ms, queue.owner) = (now, RETRY_MS, None);
+            (queue.sent_at, queue.backoff_ms, queue.owner) = (now, INITIAL_BACKOFF_MS, None);
             queue.pending.reserve_exact(1);
         }
-        self.waiting.insert(slot);
-        queue.last += 1;
-        let number = queue.last;
-        queue.pending.push_back(Pending {
+        self.pending_slots.insert(slot);
+        queue.last_number += 1;
+        let number = queue.last_number;
+        queue.pending.push_back(PendingOperation {
             number,
             request,
             to,
             body,
-            since: now,
+            started_at: now,
             was_sent: false,
-            is_moved: false,
+            was_rerouted: false,
         });
         Some(number)
     }
 
     /// Removes an operation that was answered. Only an answer to the first one shows that nothing must be sent again: an
     /// owner may answer later ones for as long as clients send more.
-    pub fn take(&mut self, slot: Slot, number: u64, now: Millis) -> Option<Pending> {
+    pub fn complete(&mut self, slot: Slot, number: u64, now: Millis) -> Option<PendingOperation> {
         let queue = self.queues.get_mut(slot)?;
-        let at = queue.pending.iter().position(|pending| pending.number == number)?;
-        let pending = queue.pending.remove(at)?;
-        queue.answered = true;
-        if at == 0 {
-            (queue.sent, queue.retry_ms) = (now, RETRY_MS);
+        let index = queue.pending.iter().position(|pending| pending.number == number)?;
+        let pending = queue.pending.remove(index)?;
+        queue.got_response = true;
+        if index == 0 {
+            (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
         }
         if queue.pending.is_empty() {
             // Its room would be megabytes in all slots together, and nobody counts it.
             queue.pending = VecDeque::new();
-            self.waiting.remove(&slot);
+            self.pending_slots.remove(&slot);
         }
         (self.len, self.bytes) = (self.len - 1, self.bytes - pending.body.len());
         Some(pending)
     }
 
     /// A part of the operations of a slot, to be sent to `owner`.
-    pub fn send(
+    pub fn prepare_send(
         &mut self,
         slot: Slot,
-        part: OperationsToSend,
+        range: OperationsToSend,
         epoch: Epoch,
         owner: Incarnation,
         now: Millis,
     ) -> Vec<Operation> {
         let Some(queue) = self.queues.get_mut(slot) else { return vec![] };
-        let changed = queue.owner.replace(owner).is_some_and(|before| before != owner);
-        if changed && without(Rule::RetryKeepsNumber) {
+        let owner_changed = queue.owner.replace(owner).is_some_and(|previous| previous != owner);
+        if owner_changed && without(Rule::RetryKeepsNumber) {
             for pending in &mut queue.pending {
-                queue.last += 1;
-                pending.number = queue.last;
+                queue.last_number += 1;
+                pending.number = queue.last_number;
             }
         }
-        if changed {
+        if owner_changed {
             for pending in queue.pending.iter_mut().filter(|pending| pending.was_sent) {
-                pending.is_moved = true;
+                pending.was_rerouted = true;
             }
         }
-        let lowest = queue.pending.front().map_or(queue.last + 1, |first| first.number);
+        let lowest = queue.pending.front().map_or(queue.last_number + 1, |first| first.number);
         let highest = queue.pending.back().map_or(0, |last| last.number);
-        if !matches!(part, OperationsToSend::From(number) if number > lowest) {
-            queue.sent = now;
+        if !matches!(range, OperationsToSend::From(number) if number > lowest) {
+            queue.sent_at = now;
         }
         // After a pause of this process, owners may have forgotten that they ran an operation.
-        let fresh = queue.pending.iter_mut().filter(|it| now.since(it.since) < OPERATION_MS);
-        let due = fresh.filter(|pending| match part {
+        let unexpired =
+            queue.pending.iter_mut().filter(|it| now.since(it.started_at) < OPERATION_TIMEOUT_MS);
+        let due = unexpired.filter(|pending| match range {
             OperationsToSend::From(number) => pending.number >= number,
-            OperationsToSend::Ends => pending.number == lowest || pending.number == highest,
+            OperationsToSend::FirstAndLast => pending.number == lowest || pending.number == highest,
         });
         due.map(|pending| {
             pending.was_sent = true;
             Operation {
                 slot,
                 epoch,
-                lowest,
+                lowest_pending: lowest,
                 number: pending.number,
                 channel: pending.to.channel.clone(),
                 options: pending.to.options,
@@ -222,12 +223,13 @@ impl Operations {
     /// time has passed or the owner lacks another number.
     pub fn rewind(&mut self, slot: Slot, number: u64, owner: Incarnation, now: Millis) -> bool {
         let Some(queue) = self.queues.get_mut(slot) else { return false };
-        let again =
-            queue.rewound.is_some_and(|(from, at)| from == number && now.since(at) < REWIND_MS);
-        if queue.owner != Some(owner) || again {
+        let is_duplicate = queue
+            .last_rewind
+            .is_some_and(|(from, at)| from == number && now.since(at) < REWIND_INTERVAL_MS);
+        if queue.owner != Some(owner) || is_duplicate {
             return false;
         }
-        queue.rewound = Some((number, now));
+        queue.last_rewind = Some((number, now));
         true
     }
 
@@ -238,49 +240,54 @@ impl Operations {
 
     /// Slots with operations that wait.
     pub fn slots(&self) -> Vec<Slot> {
-        self.waiting.iter().copied().collect()
+        self.pending_slots.iter().copied().collect()
     }
 
     /// Slots whose owner has been silent, and which of their operations to send again: first the ends, then
     /// all if the owner has answered the ends but not the others.
-    pub fn silent(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
-        let mut silent = Vec::new();
-        for slot in &self.waiting {
+    pub fn due_retries(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
+        let mut retries = Vec::new();
+        for slot in &self.pending_slots {
             let Some(queue) = self.queues.get_mut(*slot) else { continue };
-            if now.since(queue.sent) >= queue.retry_ms {
-                let all = queue.retry_ms < RETRY_MS || (queue.probed && queue.answered);
-                (queue.probed, queue.answered) = (!all, false);
-                queue.retry_ms = (queue.retry_ms * 2).min(OPERATION_MS);
-                queue.sent = now;
-                silent.push((
+            if now.since(queue.sent_at) >= queue.backoff_ms {
+                let all =
+                    queue.backoff_ms < INITIAL_BACKOFF_MS || (queue.probed && queue.got_response);
+                (queue.probed, queue.got_response) = (!all, false);
+                queue.backoff_ms = (queue.backoff_ms * 2).min(OPERATION_TIMEOUT_MS);
+                queue.sent_at = now;
+                retries.push((
                     *slot,
-                    if all { OperationsToSend::From(0) } else { OperationsToSend::Ends },
+                    if all { OperationsToSend::From(0) } else { OperationsToSend::FirstAndLast },
                 ));
             }
         }
-        silent
+        retries
     }
 
     /// Makes a slot's operations due again after `ms`.
     pub fn retry_in(&mut self, slot: Slot, ms: u64, now: Millis) {
         if let Some(queue) = self.queues.get_mut(slot) {
-            (queue.sent, queue.retry_ms) = (now, ms);
+            (queue.sent_at, queue.backoff_ms) = (now, ms);
         }
     }
 
     /// Removes the operations that have waited too long, and returns them.
-    pub fn expire(&mut self, now: Millis) -> Vec<Pending> {
+    pub fn expire(&mut self, now: Millis) -> Vec<PendingOperation> {
         let mut expired = Vec::new();
         let queues = &mut self.queues;
-        self.waiting.retain(|slot| {
+        self.pending_slots.retain(|slot| {
             let Some(queue) = queues.get_mut(*slot) else { return false };
             let before = expired.len();
-            while queue.pending.front().is_some_and(|p| now.since(p.since) >= OPERATION_MS) {
+            while queue
+                .pending
+                .front()
+                .is_some_and(|p| now.since(p.started_at) >= OPERATION_TIMEOUT_MS)
+            {
                 expired.extend(queue.pending.pop_front());
             }
             if expired.len() > before {
                 // The owner may have waited for one of them, and have taken none of the others.
-                (queue.sent, queue.retry_ms) = (now, RETRY_MS);
+                (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
             }
             !queue.pending.is_empty()
         });
@@ -296,7 +303,7 @@ impl Operations {
 
     /// Takes the number of bytes that the node may use for all that must be kept. An eighth of them may wait
     /// here.
-    pub fn set_room(&mut self, bytes: u64) {
+    pub fn set_memory_limit(&mut self, bytes: u64) {
         self.bytes_max = OPERATION_BYTES_MAX.min(usize::try_from(bytes / 8).unwrap_or(usize::MAX));
     }
 
@@ -334,77 +341,95 @@ mod tests {
         let request = RequestId { shard: ShardId(0), number: 1 };
         let channel = Channel::parse("c").expect("a name");
         let to = Destination { slot, channel, options: ChannelOptions::default() };
-        let body = Body::Publish { message: message.clone(), key: None };
+        let body = OperationBody::Publish { message: message.clone(), key: None };
         operations.try_push(request, to, body, now)
     }
 
     fn sent(operations: &mut Operations, from: u64) -> Vec<(u64, u64)> {
-        let sent =
-            operations.send(Slot(1), OperationsToSend::From(from), Epoch::NONE, OWNER, Millis(0));
-        sent.iter().map(|operation| (operation.number, operation.lowest)).collect()
+        let sent = operations.prepare_send(
+            Slot(1),
+            OperationsToSend::From(from),
+            Epoch::NONE,
+            OWNER,
+            Millis(0),
+        );
+        sent.iter().map(|operation| (operation.number, operation.lowest_pending)).collect()
     }
 
     #[test]
-    fn what_is_not_answered_is_sent_again_in_order() {
+    fn unanswered_operations_are_resent_in_order() {
         let mut operations = Operations::default();
         for number in 1..=3 {
             assert_eq!(push(&mut operations, Millis(0)), Some(number));
         }
-        assert!(operations.take(Slot(1), 1, Millis(0)).is_some());
-        assert!(operations.take(Slot(1), 1, Millis(0)).is_none());
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_some());
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_none());
         assert_eq!(sent(&mut operations, 0), [(2, 2), (3, 2)]);
         assert_eq!(operations.owner(Slot(1)), Some(OWNER));
-        assert!(operations.silent(Millis(RETRY_MS - 1)).is_empty());
-        assert_eq!(operations.silent(Millis(RETRY_MS)), [(Slot(1), OperationsToSend::Ends)]);
-        assert!(operations.silent(Millis(2 * RETRY_MS)).is_empty());
+        assert!(operations.due_retries(Millis(INITIAL_BACKOFF_MS - 1)).is_empty());
+        assert_eq!(
+            operations.due_retries(Millis(INITIAL_BACKOFF_MS)),
+            [(Slot(1), OperationsToSend::FirstAndLast)]
+        );
+        assert!(operations.due_retries(Millis(2 * INITIAL_BACKOFF_MS)).is_empty());
     }
 
     #[test]
-    fn after_silence_the_ends_are_sent_and_all_if_only_those_are_answered() {
+    fn a_retry_sends_the_first_and_last_then_all_if_only_those_are_answered() {
         let mut operations = Operations::default();
         assert!((0..5).all(|_| push(&mut operations, Millis(0)).is_some()));
         let (mut now, mut sent) = (Millis(0), Vec::new());
         for answered in [false, true, false] {
-            now = now + 4 * RETRY_MS;
-            for (slot, part) in operations.silent(now) {
-                let due = operations.send(slot, part, Epoch::NONE, OWNER, now);
+            now = now + 4 * INITIAL_BACKOFF_MS;
+            for (slot, range) in operations.due_retries(now) {
+                let due = operations.prepare_send(slot, range, Epoch::NONE, OWNER, now);
                 sent.push(due.iter().map(|operation| operation.number).collect::<Vec<_>>());
             }
             if answered {
-                assert!(operations.take(Slot(1), 1, now).is_some());
+                assert!(operations.complete(Slot(1), 1, now).is_some());
             }
         }
         assert_eq!(sent, [vec![1, 5], vec![1, 5], vec![2, 3, 4, 5]]);
     }
 
     #[test]
-    fn the_first_is_sent_again_though_later_ones_are_answered() {
+    fn the_first_operation_is_resent_even_if_later_ones_are_answered() {
         let mut operations = Operations::default();
         push(&mut operations, Millis(0));
-        let silent = (1..=RETRY_MS).map(|ms| {
+        let retries = (1..=INITIAL_BACKOFF_MS).map(|ms| {
             let now = Millis(ms);
             let number = push(&mut operations, now).expect("there is room");
-            operations.send(Slot(1), OperationsToSend::From(number), Epoch::NONE, OWNER, now);
-            assert!(operations.take(Slot(1), number, now).is_some());
-            operations.silent(now)
+            operations.prepare_send(
+                Slot(1),
+                OperationsToSend::From(number),
+                Epoch::NONE,
+                OWNER,
+                now,
+            );
+            assert!(operations.complete(Slot(1), number, now).is_some());
+            operations.due_retries(now)
         });
-        assert_eq!(silent.last(), Some(vec![(Slot(1), OperationsToSend::Ends)]));
+        assert_eq!(retries.last(), Some(vec![(Slot(1), OperationsToSend::FirstAndLast)]));
     }
 
     #[test]
-    fn what_waits_too_long_is_given_up_and_never_sent_again() {
+    fn a_timed_out_operation_is_removed_and_never_resent() {
         let mut operations = Operations::default();
         push(&mut operations, Millis(0));
         push(&mut operations, Millis(1));
-        (0..OPERATION_MS).for_each(|ms| drop(operations.silent(Millis(ms))));
-        assert_eq!(operations.expire(Millis(OPERATION_MS)).len(), 1);
+        (0..OPERATION_TIMEOUT_MS).for_each(|ms| drop(operations.due_retries(Millis(ms))));
+        assert_eq!(operations.expire(Millis(OPERATION_TIMEOUT_MS)).len(), 1);
         assert_eq!(sent(&mut operations, 0), [(2, 2)]);
-        let soon = operations.silent(Millis(OPERATION_MS + RETRY_MS));
-        assert_eq!(soon, [(Slot(1), OperationsToSend::Ends)], "the rest is sent again soon");
+        let retries = operations.due_retries(Millis(OPERATION_TIMEOUT_MS + INITIAL_BACKOFF_MS));
+        assert_eq!(
+            retries,
+            [(Slot(1), OperationsToSend::FirstAndLast)],
+            "the rest is sent again soon"
+        );
     }
 
     #[test]
-    fn one_slot_leaves_room_for_others() {
+    fn one_slot_cannot_use_up_the_capacity_of_others() {
         let mut operations = Operations::default();
         while push(&mut operations, Millis(0)).is_some() {}
         assert_eq!(operations.len(), SLOT_OPERATIONS_MAX);
@@ -412,18 +437,18 @@ mod tests {
     }
 
     #[test]
-    fn all_slots_together_have_a_limit_and_answers_make_room() {
+    fn the_total_count_is_limited_and_responses_free_capacity() {
         let mut operations = Operations::default();
         let empty = Arc::default();
         let mut slots = (0..OPERATIONS_MAX).map(|n| Slot((n % 1024) as u16));
         assert!(slots.all(|slot| push_to(&mut operations, slot, &empty, Millis(0)).is_some()));
         assert_eq!(push_to(&mut operations, Slot(1024), &empty, Millis(0)), None);
-        assert!(operations.take(Slot(1), 1, Millis(0)).is_some());
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_some());
         assert_eq!(push_to(&mut operations, Slot(1024), &empty, Millis(0)), Some(1));
     }
 
     #[test]
-    fn payloads_together_have_a_limit_and_room_comes_back() {
+    fn total_payload_bytes_are_limited_and_freed_on_completion_or_timeout() {
         let mut operations = Operations::default();
         let data = vec![b' '; OPERATION_BYTES_MAX / 4].into();
         let quarter = Arc::new(Message { data, ..Message::default() });
@@ -432,9 +457,9 @@ mod tests {
         }
         let one = Arc::new(Message { data: vec![b' '].into(), ..Message::default() });
         assert_eq!(push_to(&mut operations, Slot(5), &one, Millis(0)), None);
-        assert!(operations.take(Slot(1), 1, Millis(0)).is_some());
+        assert!(operations.complete(Slot(1), 1, Millis(0)).is_some());
         assert!(push_to(&mut operations, Slot(5), &one, Millis(0)).is_some());
-        assert_eq!(operations.expire(Millis(OPERATION_MS)).len(), 4);
+        assert_eq!(operations.expire(Millis(OPERATION_TIMEOUT_MS)).len(), 4);
         for n in 1..=4 {
             assert!(push_to(&mut operations, Slot(n), &quarter, Millis(0)).is_some());
         }

@@ -9,58 +9,58 @@
 //! | `{a,b*}` | each of these patterns |
 //! | `\*` | the character behind the backslash |
 //!
-//! A pattern becomes a list of steps, and `ways` follows all ways through them at once. So the time to compare a name
+//! A pattern becomes a list of steps, and `nfa` follows all ways through them at once. So the time to compare a name
 //! grows with its length alone.
 use thiserror::Error;
 
-use self::ways::Ways;
+use self::nfa::Nfa;
 
-mod ways;
+mod nfa;
 
 /// Most steps of a pattern: a name of 255 bytes fits in, and so does any pattern of 255 bytes.
-const STEPS_MAX: usize = 511;
+const INSTRUCTIONS_MAX: usize = 511;
 /// Most lists in braces. Each takes time at each character of a name.
-const LISTS_MAX: usize = 16;
+const GROUPS_MAX: usize = 16;
 
 /// Why a text is no pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum PatternError {
     /// A bracket has no other end.
     #[error("`{0}` isn't closed")]
-    Open(char),
+    Unclosed(char),
     /// No character can be among those in brackets.
     #[error("`[…]` needs a character, and the lower end of a range first")]
-    Nobody,
+    EmptyClass,
     /// Nothing is behind the last backslash.
     #[error("a `\\` at the end stands for nothing: write `\\\\`")]
-    Escape,
+    TrailingBackslash,
     /// It has too many steps.
     #[error("it is too long")]
-    Long,
+    TooLong,
     /// It has too many lists in braces.
-    #[error("it has more than {LISTS_MAX} lists in `{{…}}`")]
-    Lists,
+    #[error("it has more than {GROUPS_MAX} lists in `{{…}}`")]
+    TooManyGroups,
 }
 
 /// A pattern; see the module.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pattern {
-    steps: Vec<PatternStep>,
-    ways: Ways,
+    program: Vec<Instruction>,
+    nfa: Nfa,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum PatternStep {
+enum Instruction {
     /// This character.
-    One(char),
+    Char(char),
     /// Any character.
-    Any,
+    AnyChar,
     /// Any text.
-    Text,
+    Star,
     /// A character in one of these ranges, or in none of them.
-    Range { within: bool, ranges: Vec<(char, char)> },
+    Class { inclusive: bool, ranges: Vec<(char, char)> },
     /// Nothing: the next step or this one.
-    Fork(usize),
+    Split(usize),
     /// Nothing: this step follows.
     Jump(usize),
 }
@@ -68,7 +68,7 @@ enum PatternStep {
 /// Alternatives that aren't closed yet.
 struct Group {
     /// The fork before the last of them.
-    fork: usize,
+    split: usize,
     /// The jumps behind the others, which lead to the end.
     jumps: Vec<usize>,
 }
@@ -76,132 +76,132 @@ struct Group {
 impl Pattern {
     /// Reads a pattern. Every name fits an empty one.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
-        let steps = if text.is_empty() { vec![PatternStep::Text] } else { steps(text)? };
-        let ways = Ways::new(&steps);
-        Ok(Self { steps, ways })
+        let program = if text.is_empty() { vec![Instruction::Star] } else { compile(text)? };
+        let nfa = Nfa::new(&program);
+        Ok(Self { program, nfa })
     }
 
     /// The only name that fits, if there is one.
-    pub fn name(&self) -> Option<String> {
-        let letter = |step: &PatternStep| match step {
-            PatternStep::One(letter) => Some(*letter),
+    pub fn literal(&self) -> Option<String> {
+        let as_char = |instruction: &Instruction| match instruction {
+            Instruction::Char(as_char) => Some(*as_char),
             _ => None,
         };
-        self.steps.iter().map(letter).collect()
+        self.program.iter().map(as_char).collect()
     }
 
     /// Whether a name fits.
-    pub fn fits(&self, name: &str) -> bool {
-        self.ways.lead_through(name)
+    pub fn matches(&self, name: &str) -> bool {
+        self.nfa.matches(name)
     }
 }
 
-impl PatternStep {
+impl Instruction {
     /// Whether it stands for one character, and for this one.
-    fn takes(&self, letter: char) -> bool {
+    fn accepts(&self, ch: char) -> bool {
         match self {
-            Self::One(wanted) => *wanted == letter,
-            Self::Any => true,
-            Self::Range { within, ranges } => {
-                ranges.iter().any(|(low, high)| (*low..=*high).contains(&letter)) == *within
+            Self::Char(expected) => *expected == ch,
+            Self::AnyChar => true,
+            Self::Class { inclusive, ranges } => {
+                ranges.iter().any(|(low, high)| (*low..=*high).contains(&ch)) == *inclusive
             }
-            Self::Text | Self::Fork(_) | Self::Jump(_) => false,
+            Self::Star | Self::Split(_) | Self::Jump(_) => false,
         }
     }
 }
 
-fn steps(text: &str) -> Result<Vec<PatternStep>, PatternError> {
-    let (mut steps, mut groups) = (Vec::new(), Vec::<Group>::new());
+fn compile(text: &str) -> Result<Vec<Instruction>, PatternError> {
+    let (mut program, mut groups) = (Vec::new(), Vec::<Group>::new());
     // Where the last list has ended, and how many there are.
-    let (mut closed, mut lists) = (None, 0);
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        let step = match (letter, groups.last_mut()) {
-            ('*', _) if steps.last() == Some(&PatternStep::Text) => {
-                if closed != Some(steps.len()) {
+    let (mut last_group_end, mut group_count) = (None, 0);
+    let mut chars = text.chars();
+    while let Some(ch) = chars.next() {
+        let instruction = match (ch, groups.last_mut()) {
+            ('*', _) if program.last() == Some(&Instruction::Star) => {
+                if last_group_end != Some(program.len()) {
                     // Two of them are like one.
                     continue;
                 }
-                steps.push(PatternStep::Jump(steps.len() + 1));
-                PatternStep::Text
+                program.push(Instruction::Jump(program.len() + 1));
+                Instruction::Star
             }
-            ('*', _) => PatternStep::Text,
-            ('?', _) => PatternStep::Any,
-            ('\\', _) => PatternStep::One(letters.next().ok_or(PatternError::Escape)?),
-            ('[', _) => range(&mut letters)?,
+            ('*', _) => Instruction::Star,
+            ('?', _) => Instruction::AnyChar,
+            ('\\', _) => Instruction::Char(chars.next().ok_or(PatternError::TrailingBackslash)?),
+            ('[', _) => parse_class(&mut chars)?,
             ('{', _) => {
-                lists += 1;
-                groups.push(Group { fork: steps.len(), jumps: Vec::new() });
-                PatternStep::Fork(steps.len() + 1)
+                group_count += 1;
+                groups.push(Group { split: program.len(), jumps: Vec::new() });
+                Instruction::Split(program.len() + 1)
             }
             (',', Some(group)) => {
-                group.jumps.push(steps.len());
-                steps.push(PatternStep::Jump(0));
-                steps[group.fork] = PatternStep::Fork(steps.len());
-                group.fork = steps.len();
-                PatternStep::Fork(steps.len() + 1)
+                group.jumps.push(program.len());
+                program.push(Instruction::Jump(0));
+                program[group.split] = Instruction::Split(program.len());
+                group.split = program.len();
+                Instruction::Split(program.len() + 1)
             }
             ('}', Some(group)) => {
-                let end = PatternStep::Jump(steps.len());
-                group.jumps.iter().for_each(|jump| steps[*jump] = end.clone());
+                let end = Instruction::Jump(program.len());
+                group.jumps.iter().for_each(|jump| program[*jump] = end.clone());
                 groups.pop();
-                closed = Some(steps.len());
+                last_group_end = Some(program.len());
                 continue;
             }
-            (letter, _) => PatternStep::One(letter),
+            (ch, _) => Instruction::Char(ch),
         };
-        steps.push(step);
-        if steps.len() > STEPS_MAX {
-            return Err(PatternError::Long);
+        program.push(instruction);
+        if program.len() > INSTRUCTIONS_MAX {
+            return Err(PatternError::TooLong);
         }
-        if lists > LISTS_MAX {
-            return Err(PatternError::Lists);
+        if group_count > GROUPS_MAX {
+            return Err(PatternError::TooManyGroups);
         }
     }
-    if groups.is_empty() { Ok(steps) } else { Err(PatternError::Open('{')) }
+    if groups.is_empty() { Ok(program) } else { Err(PatternError::Unclosed('{')) }
 }
 
 /// The pattern that only this name fits.
-pub fn escaped(name: &str) -> String {
+pub fn escape(name: &str) -> String {
     let mut pattern = String::with_capacity(name.len());
-    for letter in name.chars() {
-        if matches!(letter, '*' | '?' | '\\' | '[' | '{') {
+    for ch in name.chars() {
+        if matches!(ch, '*' | '?' | '\\' | '[' | '{') {
             pattern.push('\\');
         }
-        pattern.push(letter);
+        pattern.push(ch);
     }
     pattern
 }
 
 /// Reads what is behind a `[`.
-fn range(letters: &mut std::str::Chars<'_>) -> Result<PatternStep, PatternError> {
-    let within = !letters.as_str().starts_with('!');
-    if !within {
-        letters.next();
+fn parse_class(chars: &mut std::str::Chars<'_>) -> Result<Instruction, PatternError> {
+    let inclusive = !chars.as_str().starts_with('!');
+    if !inclusive {
+        chars.next();
     }
     let mut ranges = Vec::new();
-    let mut next = || match letters.next() {
-        Some('\\') => letters.next().map(|letter| (letter, true)),
-        letter => letter.map(|letter| (letter, false)),
+    let mut next = || match chars.next() {
+        Some('\\') => chars.next().map(|ch| (ch, true)),
+        ch => ch.map(|ch| (ch, false)),
     };
-    let open = PatternError::Open('[');
-    let mut letter = next().ok_or(open)?;
-    while letter != (']', false) {
-        let (low, mut high) = (letter.0, letter.0);
-        letter = next().ok_or(open)?;
-        if letter == ('-', false) {
-            high = next().ok_or(open)?.0;
-            letter = next().ok_or(open)?;
+    let unclosed = PatternError::Unclosed('[');
+    let mut ch = next().ok_or(unclosed)?;
+    while ch != (']', false) {
+        let (low, mut high) = (ch.0, ch.0);
+        ch = next().ok_or(unclosed)?;
+        if ch == ('-', false) {
+            high = next().ok_or(unclosed)?.0;
+            ch = next().ok_or(unclosed)?;
         }
         if low > high {
-            return Err(PatternError::Nobody);
+            return Err(PatternError::EmptyClass);
         }
         ranges.push((low, high));
     }
     if ranges.is_empty() {
-        Err(PatternError::Nobody)
+        Err(PatternError::EmptyClass)
     } else {
-        Ok(PatternStep::Range { within, ranges })
+        Ok(Instruction::Class { inclusive, ranges })
     }
 }
 
@@ -209,12 +209,12 @@ fn range(letters: &mut std::str::Chars<'_>) -> Result<PatternStep, PatternError>
 mod tests {
     use super::*;
 
-    fn fits(pattern: &str, name: &str) -> bool {
-        Pattern::parse(pattern).expect(pattern).fits(name)
+    fn is_match(pattern: &str, name: &str) -> bool {
+        Pattern::parse(pattern).expect(pattern).matches(name)
     }
 
     #[test]
-    fn each_part_stands_for_what_the_table_says() {
+    fn each_syntax_element_matches_as_documented() {
         for (pattern, name) in [
             ("", "chat:a"),
             ("*", ""),
@@ -236,7 +236,7 @@ mod tests {
             ("a,b}", "a,b}"),
             (r"\*\{", "*{"),
         ] {
-            assert!(fits(pattern, name), "{pattern} {name}");
+            assert!(is_match(pattern, name), "{pattern} {name}");
         }
         for (pattern, name) in [
             ("chat", "chat:a"),
@@ -252,38 +252,38 @@ mod tests {
             ("{a,b}c", "b"),
             (r"\*", "a"),
         ] {
-            assert!(!fits(pattern, name), "{pattern} {name}");
+            assert!(!is_match(pattern, name), "{pattern} {name}");
         }
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_patterns_return_specific_errors() {
         for (text, error) in [
-            ("a{b,c", PatternError::Open('{')),
-            ("[ab", PatternError::Open('[')),
-            ("[a-]", PatternError::Open('[')),
-            ("[]", PatternError::Nobody),
-            ("[z-a]", PatternError::Nobody),
-            ("a\\", PatternError::Escape),
+            ("a{b,c", PatternError::Unclosed('{')),
+            ("[ab", PatternError::Unclosed('[')),
+            ("[a-]", PatternError::Unclosed('[')),
+            ("[]", PatternError::EmptyClass),
+            ("[z-a]", PatternError::EmptyClass),
+            ("a\\", PatternError::TrailingBackslash),
         ] {
             assert_eq!(Pattern::parse(text), Err(error), "{text}");
         }
-        let long = Pattern::parse(&"a".repeat(STEPS_MAX + 1));
-        assert_eq!(long, Err(PatternError::Long));
+        let long = Pattern::parse(&"a".repeat(INSTRUCTIONS_MAX + 1));
+        assert_eq!(long, Err(PatternError::TooLong));
     }
 
     #[test]
-    fn any_name_can_be_written_as_a_pattern() {
+    fn any_name_can_be_escaped_as_a_pattern() {
         for name in ["chat:a", "a*b?[c]{d,e}\\", "{"] {
-            let pattern = Pattern::parse(&escaped(name)).expect(name);
-            assert_eq!(pattern.name().as_deref(), Some(name));
-            assert!(pattern.fits(name));
+            let pattern = Pattern::parse(&escape(name)).expect(name);
+            assert_eq!(pattern.literal().as_deref(), Some(name));
+            assert!(pattern.matches(name));
         }
-        assert_eq!(Pattern::parse("a?").expect("a pattern").name(), None);
+        assert_eq!(Pattern::parse("a?").expect("a pattern").literal(), None);
     }
 
     #[test]
-    fn no_pattern_of_255_bytes_is_too_long_unless_it_has_many_lists() {
+    fn any_pattern_of_255_bytes_compiles_unless_it_has_too_many_groups() {
         let name = "b".repeat(255);
         let commas = format!("{{{}}}", ",".repeat(253));
         for (pattern, expected) in [
@@ -291,42 +291,45 @@ mod tests {
             ("*b".repeat(127), true),
             ("?".repeat(255), true),
             (commas, false),
-            ("{*,*}".repeat(LISTS_MAX), true),
+            ("{*,*}".repeat(GROUPS_MAX), true),
         ] {
-            assert_eq!(fits(&pattern, &name), expected, "{pattern}");
+            assert_eq!(is_match(&pattern, &name), expected, "{pattern}");
         }
-        let lists = Pattern::parse(&"{a}".repeat(LISTS_MAX + 1));
-        assert_eq!(lists, Err(PatternError::Lists));
+        let too_many = Pattern::parse(&"{a}".repeat(GROUPS_MAX + 1));
+        assert_eq!(too_many, Err(PatternError::TooManyGroups));
     }
 
     /// Whether a text fits the steps from a place on, tried one way after the other.
-    fn fits_slowly(steps: &[PatternStep], at: usize, name: &str) -> bool {
-        let mut letters = name.chars();
-        let first = letters.next();
-        let go_on = |at| fits_slowly(steps, at, name);
-        match steps.get(at) {
+    fn matches_by_backtracking(program: &[Instruction], pc: usize, name: &str) -> bool {
+        let mut chars = name.chars();
+        let first = chars.next();
+        let continue_at = |pc| matches_by_backtracking(program, pc, name);
+        match program.get(pc) {
             None => name.is_empty(),
-            Some(PatternStep::Jump(to)) => go_on(*to),
-            Some(PatternStep::Fork(to)) => go_on(at + 1) || (*to != at + 1 && go_on(*to)),
-            Some(PatternStep::Text) => {
-                go_on(at + 1) || first.is_some() && fits_slowly(steps, at, letters.as_str())
+            Some(Instruction::Jump(to)) => continue_at(*to),
+            Some(Instruction::Split(to)) => {
+                continue_at(pc + 1) || (*to != pc + 1 && continue_at(*to))
             }
-            Some(step) => {
-                first.is_some_and(|it| step.takes(it))
-                    && fits_slowly(steps, at + 1, letters.as_str())
+            Some(Instruction::Star) => {
+                continue_at(pc + 1)
+                    || first.is_some() && matches_by_backtracking(program, pc, chars.as_str())
+            }
+            Some(instruction) => {
+                first.is_some_and(|it| instruction.accepts(it))
+                    && matches_by_backtracking(program, pc + 1, chars.as_str())
             }
         }
     }
 
     proptest::proptest! {
         #[test]
-        fn all_ways_at_once_lead_where_one_after_the_other_does(
+        fn the_nfa_agrees_with_a_backtracking_matcher(
             pattern in r"([ab*?ä]|\[a-b\]|\[!a\]|\{[ab*]?(,[ab*?]{0,2}){0,2}\}){0,8}",
             name in "[abä]{0,6}",
         ) {
-            let steps = steps(&pattern).expect("a pattern");
-            let expected = pattern.is_empty() || fits_slowly(&steps, 0, &name);
-            proptest::prop_assert_eq!(fits(&pattern, &name), expected);
+            let program = compile(&pattern).expect("a pattern");
+            let expected = pattern.is_empty() || matches_by_backtracking(&program, 0, &name);
+            proptest::prop_assert_eq!(is_match(&pattern, &name), expected);
         }
     }
 }

@@ -1,49 +1,49 @@
 //! The router: sends requests of this node's clients to the owners of their channels, and deliveries of the
 //! owners to the shards that want them. It asks again when an owner changes or is silent. The router itself only
 //! hands each event to the part that it concerns.
-mod answers;
-mod comparisons;
+mod anti_entropy;
+mod await_applied;
 mod context;
-mod heed;
-mod orders;
-mod pending;
+mod control;
 mod positions;
-mod questions;
+mod queries;
 mod reads;
+mod responses;
 mod search;
+mod submit;
 mod subscriptions;
 mod users;
 
 use bytes::Bytes;
 
-use super::event::{Ask, DeliveryBody, Request};
+use super::event::{DeliveryBody, Request, RequestKind};
 use super::interest::Interests;
 use super::operations::{Destination, Operations, OperationsToSend};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{ClientId, Incarnation, Position, Slot};
 use crate::protocol::message::ClientInfo;
-use crate::protocol::peer::{Order, PeerFrame, Query, RangeTerm};
+use crate::protocol::peer::{ControlCommand, PeerFrame, Query, RangeTerm};
+use await_applied::ApplyWaits;
 pub use context::Context;
-use heed::Heeding;
-use orders::Orders;
-use questions::{Purpose, Questions};
-pub use questions::{QUESTION_BYTES_MAX, QUESTION_MS, QUESTIONS_MAX};
+use control::ControlCommands;
+use queries::{Purpose, Queries};
+pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
 use reads::Reads;
 use search::{SearchTarget, Searches};
 use subscriptions::Subscriptions;
 
 /// Pause before a question goes again to a node that said it isn't the owner, or isn't ready.
-const ELSEWHERE_MS: u64 = 50;
+const NOT_OWNER_BACKOFF_MS: u64 = 50;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Router {
     subscriptions: Subscriptions,
     pub(super) operations: Operations,
-    pub(super) questions: Questions,
+    pub(super) queries: Queries,
     reads: Reads,
-    heeding: Heeding,
-    pub(super) orders: Orders,
+    apply_waits: ApplyWaits,
+    pub(super) control: ControlCommands,
     pub(super) searches: Searches,
 }
 
@@ -54,59 +54,61 @@ impl Router {
     }
 
     /// Sets how many bytes the node may use for all that must be kept.
-    pub fn set_room(&mut self, bytes: u64) {
-        self.operations.set_room(bytes);
-        self.questions.set_room(bytes);
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        self.operations.set_memory_limit(bytes);
+        self.queries.set_memory_limit(bytes);
     }
 
     /// Whether nothing waits for an owner.
     pub fn is_idle(&self) -> bool {
         self.operations.is_empty()
-            && self.questions.is_empty()
-            && self.heeding.is_idle()
-            && self.orders.is_idle()
+            && self.queries.is_empty()
+            && self.apply_waits.is_idle()
+            && self.control.is_idle()
             && self.searches.is_empty()
     }
 
     /// Takes a request of a client or the API.
     pub fn handle_request(&mut self, request: Request, context: &mut Context<'_>) {
-        let Request { id, channel, options, ask } = request;
-        let (subscriptions, questions) = (&mut self.subscriptions, &mut self.questions);
-        let slot = match context.slot_for(&channel, &ask) {
+        let Request { id, channel, options, kind } = request;
+        let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
+        let slot = match context.slot_for(&channel, &kind) {
             Ok(slot) => slot,
             Err(code) => return context.fail(id, code),
         };
         let to = Destination { slot, channel, options };
-        match ask {
-            Ask::Unsubscribe { client } => {
-                subscriptions.unsubscribe(to.slot, to.channel, client, questions, context);
+        match kind {
+            RequestKind::Unsubscribe { client } => {
+                subscriptions.unsubscribe(to.slot, to.channel, client, queries, context);
             }
-            Ask::Operation(body) => self.operations.operate(id, to, body, context),
-            Ask::Subscribe { client, info, recover } => {
-                let info = info.or_else(|| shown_to_backend(&to.channel, client, context));
+            RequestKind::Operation(body) => self.operations.submit(id, to, body, context),
+            RequestKind::Subscribe { client, info, recover } => {
+                let info = info.or_else(|| client_info_for_webhooks(&to.channel, client, context));
                 let query = Query::Subscribe { info, recover };
-                subscriptions.subscribe(id, client, to, query, questions, context);
+                subscriptions.subscribe(id, client, to, query, queries, context);
             }
-            Ask::Read(query @ Query::Values(_)) => {
-                questions.ask_for(id, to, query, Purpose::Reply(id), context);
+            RequestKind::Read(query @ Query::Values(_)) => {
+                queries.submit_or_fail(id, to, query, Purpose::Reply(id), context);
             }
-            Ask::Read(query) => self.reads.read(id, to, query, questions, context),
-            Ask::Fanout(message) => {
+            RequestKind::Read(query) => self.reads.read(id, to, query, queries, context),
+            RequestKind::Fanout(message) => {
                 // The owner answers when it has taken the publication. The router sends it again only if an owner has
                 // said that it didn't take it.
-                questions.ask_for(id, to, Query::Fanout(message), Purpose::Reply(id), context);
+                queries.submit_or_fail(id, to, Query::Fanout(message), Purpose::Reply(id), context);
             }
-            Ask::Heed(channel) => {
-                let purpose = Purpose::Heed { request: id, channel };
-                questions.ask_for(id, to, Query::Gateways, purpose, context);
+            RequestKind::AwaitApplied(channel) => {
+                let purpose = Purpose::AwaitApplied { request: id, channel };
+                queries.submit_or_fail(id, to, Query::Gateways, purpose, context);
             }
-            Ask::Echo { of } => {
+            RequestKind::Echo { remote_id } => {
                 let interests = &subscriptions.interests;
-                self.heeding.handle_echo(id.shard, of, interests, questions, context);
+                self.apply_waits.handle_echo(id.shard, remote_id, interests, queries, context);
             }
-            Ask::Order(order) => self.orders.order(id, options, order, questions, context),
-            Ask::Obeyed { of, connections } => {
-                self.orders.handle_obeyed(id.shard, of, connections, context);
+            RequestKind::Control(command) => {
+                self.control.submit(id, options, command, queries, context)
+            }
+            RequestKind::ControlDone { remote_id, connections } => {
+                self.control.handle_shard_done(id.shard, remote_id, connections, context);
             }
         }
     }
@@ -118,69 +120,82 @@ impl Router {
         frame: PeerFrame,
         context: &mut Context<'_>,
     ) -> Option<PeerFrame> {
-        let (subscriptions, questions) = (&mut self.subscriptions, &mut self.questions);
+        let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
         match frame {
             PeerFrame::Result { slot, number, outcome } => {
                 self.operations.handle_result(from, slot, number, outcome, context);
             }
-            PeerFrame::Answer { number, answer } => {
-                self.handle_answer(from, number, answer, context);
+            PeerFrame::Response { number, response } => {
+                self.handle_response(from, number, response, context);
             }
             PeerFrame::NotOwner { number, owner } => {
-                questions.handle_not_owner(from, number, owner, context);
+                queries.handle_not_owner(from, number, owner, context);
             }
             PeerFrame::Deliver { slot, channel, follows, publication } => {
                 let follows = follows.unwrap_or(Position {
                     epoch: publication.epoch,
                     offset: publication.offset.saturating_sub(1),
                 });
-                subscriptions.deliver(slot, &channel, follows, publication, questions, context);
+                subscriptions.deliver(slot, &channel, follows, publication, queries, context);
             }
             PeerFrame::Ephemeral { slot, channel, message } => {
-                subscriptions.hand_on(slot, channel, DeliveryBody::plain(message), context);
+                subscriptions.deliver_to_shards(
+                    slot,
+                    channel,
+                    DeliveryBody::ephemeral(message),
+                    context,
+                );
             }
-            PeerFrame::Presence { slot, channel, info, here } => {
-                let body = if here { DeliveryBody::Join(info) } else { DeliveryBody::Leave(info) };
-                subscriptions.hand_on(slot, channel, body, context);
+            PeerFrame::Presence { slot, channel, info, joined } => {
+                let body =
+                    if joined { DeliveryBody::Join(info) } else { DeliveryBody::Leave(info) };
+                subscriptions.deliver_to_shards(slot, channel, body, context);
             }
             PeerFrame::UserChanged { slot, channel } => {
-                subscriptions.ask_user(slot, &channel, questions, context);
+                subscriptions.query_user_state(slot, &channel, queries, context);
             }
-            PeerFrame::Lost { slot, channel } => {
+            PeerFrame::StreamLost { slot, channel } => {
                 // Only the node to which this one has promised the slot can decide this. Otherwise ask the
                 // owner.
                 if context.ownership.promised(slot).owner == from {
-                    subscriptions.lose(slot, channel, questions, context);
+                    subscriptions.drop_subscribers(slot, channel, queries, context);
                 } else {
-                    subscriptions.catch_up(slot, &channel, questions, context);
+                    subscriptions.catch_up(slot, &channel, queries, context);
                 }
             }
-            PeerFrame::DigestAnswer { slots } => {
+            PeerFrame::DigestResponse { slots } => {
                 for compared in slots {
-                    subscriptions.handle_compared(from, compared, questions, context);
+                    subscriptions.handle_digest_response(from, compared, queries, context);
                 }
             }
-            PeerFrame::Heed { number, user, channel } => {
-                let (of, interests) = ((from, number), &subscriptions.interests);
-                self.heeding.handle_heed(of, user, channel, interests, questions, context);
+            PeerFrame::WaitApplied { number, user, channel } => {
+                let (remote_id, interests) = ((from, number), &subscriptions.interests);
+                self.apply_waits
+                    .handle_await_applied(remote_id, user, channel, interests, queries, context);
             }
-            PeerFrame::Heeded { number } => self.heeding.handle_heeded(from, number, context),
-            PeerFrame::Order { number, order } => {
-                let (of, interests) = ((from, number), &subscriptions.interests);
-                match &*order {
-                    Order::Connections { user, of: selection, act } => {
-                        self.orders.handle_order(of, user, selection, act, interests, context);
+            PeerFrame::Applied { number } => self.apply_waits.handle_applied(from, number, context),
+            PeerFrame::ControlCommand { number, command } => {
+                let (remote_id, interests) = ((from, number), &subscriptions.interests);
+                match &*command {
+                    ControlCommand::Connections { user, selector: selection, action } => {
+                        self.control
+                            .handle_command(remote_id, user, selection, action, interests, context);
                     }
-                    Order::Channels { pattern } => {
-                        self.searches.find(of, pattern, interests, context);
+                    ControlCommand::Channels { pattern } => {
+                        self.searches.find_channels(remote_id, pattern, interests, context);
                     }
-                    Order::Count => {
-                        self.searches.begin(of, SearchTarget::Count(0, 0), interests, context);
+                    ControlCommand::Count => {
+                        self.searches.start(
+                            remote_id,
+                            SearchTarget::Count(0, 0),
+                            interests,
+                            context,
+                        );
                     }
                 }
             }
-            PeerFrame::Ordered { number, found } => {
-                self.orders.handle_ordered(from, number, found, context);
+            PeerFrame::ControlResult { number, result } => {
+                self.control.handle_result(from, number, result, context);
             }
             other => return Some(other),
         }
@@ -189,10 +204,10 @@ impl Router {
 
     /// Whether [`Self::handle_owned`] may have something to send for these slots.
     pub fn awaits_owner(&self, ranges: &[RangeTerm]) -> bool {
-        let told = self.subscriptions.comparisons.told();
+        let reported = self.subscriptions.anti_entropy.reported_slots();
         let mut slots =
-            self.operations.slots().into_iter().chain(self.questions.slots()).chain(told);
-        slots.any(|slot| is_within(ranges, slot))
+            self.operations.slots().into_iter().chain(self.queries.slots()).chain(reported);
+        slots.any(|slot| ranges_contain(ranges, slot))
     }
 
     /// Sends the new owner of slots what waits for them.
@@ -202,58 +217,59 @@ impl Router {
         ranges: &[RangeTerm],
         context: &mut Context<'_>,
     ) {
-        let within = |slot: Slot| is_within(ranges, slot);
-        for slot in self.operations.slots().into_iter().filter(|slot| within(*slot)) {
+        let in_range = |slot: Slot| ranges_contain(ranges, slot);
+        for slot in self.operations.slots().into_iter().filter(|slot| in_range(*slot)) {
             self.operations.send_to(from, slot, OperationsToSend::From(0), context);
         }
-        let Subscriptions { interests, comparisons } = &self.subscriptions;
-        comparisons.greet(from, within, interests, context);
-        self.questions.send_to(from, within, context);
+        let Subscriptions { interests, anti_entropy } = &self.subscriptions;
+        anti_entropy.sync_new_owner(from, in_range, interests, context);
+        self.queries.send_to(from, in_range, context);
     }
 
     /// Sends again what waits for slots whose owner has changed, or for the owner `renewed`, whose link is
     /// new.
-    pub fn reroute(&mut self, renewed: Option<Incarnation>, context: &mut Context<'_>) {
-        self.operations.reroute(renewed, context);
-        self.questions.reroute(renewed, context);
-        self.give_up(self.questions.lost(context), context);
-        if renewed.is_some() {
-            self.subscriptions.comparisons.restart();
+    pub fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
+        self.operations.reroute(reconnected, context);
+        self.queries.reroute(reconnected, context);
+        self.fail_queries(self.queries.sent_to_dead_nodes(context), context);
+        if reconnected.is_some() {
+            self.subscriptions.anti_entropy.restart();
         }
     }
 
     /// Goes on with a search.
-    pub fn search(&mut self, context: &mut Context<'_>) {
-        self.searches.go_on(&self.subscriptions.interests, context);
+    pub fn continue_search(&mut self, context: &mut Context<'_>) {
+        self.searches.advance(&self.subscriptions.interests, context);
     }
 
     /// Sends again what is due, gives up what has waited too long, compares interest.
     pub fn tick(&mut self, context: &mut Context<'_>) {
         self.operations.tick(context);
-        self.give_up(self.questions.over(context.now), context);
-        let Subscriptions { interests, comparisons } = &mut self.subscriptions;
-        self.heeding.tick(interests, &mut self.questions, context);
+        self.fail_queries(self.queries.timed_out(context.now), context);
+        let Subscriptions { interests, anti_entropy } = &mut self.subscriptions;
+        self.apply_waits.tick(interests, &mut self.queries, context);
         self.searches.tick(interests, context);
-        self.orders.tick(context);
-        self.reads.tick(&mut self.questions, context);
-        self.questions.send_due(context);
-        comparisons.tick(interests, context);
+        self.control.tick(context);
+        self.reads.tick(&mut self.queries, context);
+        self.queries.send_due(context);
+        anti_entropy.tick(interests, context);
     }
 }
 
-fn is_within(ranges: &[RangeTerm], slot: Slot) -> bool {
+fn ranges_contain(ranges: &[RangeTerm], slot: Slot) -> bool {
     ranges.iter().any(|range| range.slots.contains(slot))
 }
 
 /// The client as the owner of an inbox must know it, if the operator's backend is told of each connection.
-fn shown_to_backend(
+fn client_info_for_webhooks(
     channel: &Channel,
     client: ClientId,
     context: &Context<'_>,
 ) -> Option<ClientInfo> {
-    if !context.ownership.tells_connections() {
+    if !context.ownership.reports_connections() {
         return None;
     }
-    let (user, conn_info, chan_info) = (channel.inbox_owner()?.into(), Bytes::new(), Bytes::new());
+    let (user, conn_info, chan_info) =
+        (channel.inbox_user_id()?.into(), Bytes::new(), Bytes::new());
     Some(ClientInfo { user, client, conn_info, chan_info })
 }

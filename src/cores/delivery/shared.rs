@@ -6,35 +6,35 @@ use bytes::Bytes;
 
 /// See the module. A clone is the same answer.
 #[derive(Debug)]
-pub struct Shared<T>(Arc<AnswerWithEncodings<T>>);
+pub struct Shared<T>(Arc<Inner<T>>);
 
 #[derive(Debug)]
-struct AnswerWithEncodings<T> {
+struct Inner<T> {
     value: T,
     encoded: [OnceLock<Bytes>; 3],
 }
 
 /// For whom an answer is encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AnswerEncoding {
+pub enum ResponseEncoding {
     /// Clients of the gateway that speak JSON.
-    Client,
+    JsonClient,
     /// Clients of the gateway that speak Protobuf.
     ProtobufClient,
     /// Callers of the server API.
-    Caller,
+    ServerApi,
 }
 
 impl<T> Shared<T> {
     /// The value as `encode` writes it. Only the first call for a reader runs that.
-    pub fn encoded(&self, reader: AnswerEncoding, encode: impl FnOnce() -> Bytes) -> Bytes {
-        self.0.encoded[reader as usize].get_or_init(encode).clone()
+    pub fn encoded(&self, encoding: ResponseEncoding, encode: impl FnOnce() -> Bytes) -> Bytes {
+        self.0.encoded[encoding as usize].get_or_init(encode).clone()
     }
 }
 
 impl<T> From<T> for Shared<T> {
     fn from(value: T) -> Self {
-        Self(Arc::new(AnswerWithEncodings { value, encoded: Default::default() }))
+        Self(Arc::new(Inner { value, encoded: Default::default() }))
     }
 }
 
@@ -63,11 +63,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_encoded_once() {
+    fn each_encoding_is_computed_once() {
         let one: Shared<u8> = 7.into();
         let other = one.clone();
-        assert_eq!(one.encoded(AnswerEncoding::Client, || one.to_string().into()), "7");
-        assert_eq!(other.encoded(AnswerEncoding::Client, || unreachable!("it is encoded")), "7");
-        assert_eq!(other.encoded(AnswerEncoding::Caller, || "seven".into()), "seven");
+        assert_eq!(one.encoded(ResponseEncoding::JsonClient, || one.to_string().into()), "7");
+        assert_eq!(
+            other.encoded(ResponseEncoding::JsonClient, || unreachable!("it is encoded")),
+            "7"
+        );
+        assert_eq!(other.encoded(ResponseEncoding::ServerApi, || "seven".into()), "seven");
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! **Segments.** A file is a row of frames: four bytes of length, eight of checksum, and a [`Record`] in MessagePack.
 //! The first record is a [`Head`]. It names the format, so that every later version can read it. Times are
-//! milliseconds left or passed, as in the copies that nodes send each other, counted from the last [`Record::Lived`]:
+//! milliseconds left or passed, as in the copies that nodes send each other, counted from the last [`Record::ClusterTime`]:
 //! the time in which all nodes were down counts for nothing.
 //!
 //! **Damage.** A power loss can cut a file anywhere, and a disk can lose bits. A frame that can't be read ends its
@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::protocol::ids::{Epoch, NodeName, Slot};
-use crate::protocol::peer::{Change, SlotCopy};
-pub use segment::{Segment, append};
+use crate::protocol::peer::{Change, SlotSnapshot};
+pub use segment::{SegmentReader, append};
 
 /// The format that this version writes. Format 2 adds the history of values to format 1.
 pub const FORMAT: u8 = 2;
@@ -31,7 +31,8 @@ pub const FORMAT: u8 = 2;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Record {
     /// The first of each segment.
-    Head(Head),
+    #[serde(rename = "Head")]
+    Header(SegmentHeader),
     /// Nodes of the cluster. Of two such records in a row, the first has the stable membership, which earlier versions
     /// neither write nor miss. The last has the nodes that wait for each other when all of them start again.
     Members {
@@ -39,7 +40,8 @@ pub enum Record {
         names: Vec<NodeName>,
     },
     /// The records behind this one were written when the cluster had lived for so long.
-    Lived {
+    #[serde(rename = "Lived")]
+    ClusterTime {
         /// In milliseconds, without the times when all nodes were down.
         ms: u64,
     },
@@ -53,7 +55,7 @@ pub enum Record {
         /// How many parts there are.
         parts: u32,
         /// The part.
-        copy: SlotCopy,
+        snapshot: SlotSnapshot,
     },
     /// Changes that the slot's owner made, in order.
     Changes {
@@ -71,9 +73,9 @@ pub enum Record {
     /// A copy from another node, which was united with what the node held.
     Merged {
         /// The copy.
-        copy: SlotCopy,
+        snapshot: SlotSnapshot,
         /// Whether it came from the slot's owner.
-        owner: bool,
+        from_owner: bool,
     },
     /// All that the node held of a slot was committed.
     #[serde(rename = "Settled")]
@@ -82,14 +84,15 @@ pub enum Record {
         slot: Slot,
     },
     /// Nothing is missing before this: the node shut down cleanly.
-    End,
+    #[serde(rename = "End")]
+    CleanShutdown,
 }
 
 /// The nodes that a disk names. They tell its node at the next start what it may have missed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
     /// Those that were there lately.
-    pub there: Vec<NodeName>,
+    pub recent: Vec<NodeName>,
     /// The stable membership.
     pub stable: Vec<NodeName>,
 }
@@ -97,26 +100,26 @@ pub struct Members {
 impl Members {
     /// All of them.
     pub fn all(&self) -> BTreeSet<&NodeName> {
-        self.there.iter().chain(&self.stable).collect()
+        self.recent.iter().chain(&self.stable).collect()
     }
 
     /// Notes that a node has another name now.
-    pub fn rename(&mut self, before: &NodeName, now: &NodeName) {
-        if !self.all().contains(now) {
-            let names = self.there.iter_mut().chain(&mut self.stable);
-            names.filter(|name| *name == before).for_each(|name| *name = now.clone());
+    pub fn rename(&mut self, old_name: &NodeName, new_name: &NodeName) {
+        if !self.all().contains(new_name) {
+            let names = self.recent.iter_mut().chain(&mut self.stable);
+            names.filter(|name| *name == old_name).for_each(|name| *name = new_name.clone());
         }
     }
 
     /// The records that say so.
     pub fn records(&self) -> [Record; 2] {
-        [&self.stable, &self.there].map(|names| Record::Members { names: names.clone() })
+        [&self.stable, &self.recent].map(|names| Record::Members { names: names.clone() })
     }
 }
 
 /// Says what a segment is.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Head {
+pub struct SegmentHeader {
     /// The format of the records behind it.
     pub format: u8,
     /// The name of the cluster.
@@ -126,7 +129,7 @@ pub struct Head {
     /// The name of the node.
     pub node: NodeName,
     /// How long the cluster had lived, in milliseconds.
-    pub lived_ms: u64,
+    pub cluster_time_ms: u64,
     /// The number of the first file that was written since the node began to write from memory: at its start, and after
     /// a failure. Nothing before it is continued.
     pub run: u64,
@@ -134,25 +137,25 @@ pub struct Head {
 
 /// Why a segment can't be read to its end.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum Damage {
+pub enum SegmentError {
     /// It ends in the middle of a frame.
     #[error("it is cut off after {0} bytes")]
-    Cut(u64),
+    Truncated(u64),
     /// The checksum of a frame is wrong.
     #[error("its bytes have changed after the first {0}")]
-    Changed(u64),
+    ChecksumMismatch(u64),
     /// The checksum is right, and the record can't be read.
     #[error("it has a record that this version doesn't know after {0} bytes: {1}")]
-    Unknown(u64, String),
+    UnknownRecord(u64, String),
     /// It has no head.
     #[error("it doesn't begin as a file of Orbweb")]
-    Headless,
+    MissingHeader,
     /// The system can't read it.
     #[error("it can't be read: {0}")]
-    Unreadable(String),
+    Io(String),
     /// A later version wrote it.
     #[error("it has format {0}, and this version reads up to {FORMAT}")]
-    Later(u8),
+    UnsupportedFormat(u8),
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Frames in a segment.
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Damage, FORMAT, Head, Record};
-use crate::protocol::packed;
+use super::{FORMAT, Record, SegmentError, SegmentHeader};
+use crate::protocol::msgpack;
 
 const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
@@ -30,49 +30,54 @@ fn checksum(body: &[u8]) -> u64 {
 
 /// Reads the records of a segment in order. It ends behind the last one, or with a damage.
 #[derive(Debug)]
-pub struct Segment<'a> {
+pub struct SegmentReader<'a> {
     bytes: &'a [u8],
-    at: usize,
+    offset: usize,
     /// Its first record.
-    pub head: Head,
+    pub header: SegmentHeader,
 }
 
-impl<'a> Segment<'a> {
+impl<'a> SegmentReader<'a> {
     /// Reads the head.
-    pub fn open(bytes: &'a [u8]) -> Result<Self, Damage> {
-        let (record, at) = next(bytes, 0).map_err(|_| Damage::Headless)?;
+    pub fn open(bytes: &'a [u8]) -> Result<Self, SegmentError> {
+        let (record, position) = read_record(bytes, 0).map_err(|_| SegmentError::MissingHeader)?;
         match record {
-            Record::Head(head) if head.format <= FORMAT => Ok(Self { bytes, at, head }),
-            Record::Head(head) => Err(Damage::Later(head.format)),
-            _ => Err(Damage::Headless),
+            Record::Header(header) if header.format <= FORMAT => {
+                Ok(Self { bytes, offset: position, header })
+            }
+            Record::Header(header) => Err(SegmentError::UnsupportedFormat(header.format)),
+            _ => Err(SegmentError::MissingHeader),
         }
     }
 }
 
-impl Iterator for Segment<'_> {
-    type Item = Result<Record, Damage>;
+impl Iterator for SegmentReader<'_> {
+    type Item = Result<Record, SegmentError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.at == self.bytes.len() {
+        if self.offset == self.bytes.len() {
             return None;
         }
-        let read = next(self.bytes, self.at);
-        self.at = read.as_ref().map_or(self.bytes.len(), |(_, end)| *end);
-        Some(read.map(|(record, _)| record))
+        let result = read_record(self.bytes, self.offset);
+        self.offset = result.as_ref().map_or(self.bytes.len(), |(_, end)| *end);
+        Some(result.map(|(record, _)| record))
     }
 }
 
 /// The record at a place, and where the next one begins.
-fn next(bytes: &[u8], at: usize) -> Result<(Record, usize), Damage> {
-    let place = at as u64;
-    let (length, rest) =
-        bytes[at..].split_first_chunk::<LENGTH_BYTES>().ok_or(Damage::Cut(place))?;
-    let (sum, rest) = rest.split_first_chunk::<CHECKSUM_BYTES>().ok_or(Damage::Cut(place))?;
+fn read_record(bytes: &[u8], position: usize) -> Result<(Record, usize), SegmentError> {
+    let offset = position as u64;
+    let (length, rest) = bytes[position..]
+        .split_first_chunk::<LENGTH_BYTES>()
+        .ok_or(SegmentError::Truncated(offset))?;
+    let (expected_checksum, rest) =
+        rest.split_first_chunk::<CHECKSUM_BYTES>().ok_or(SegmentError::Truncated(offset))?;
     let length = u32::from_le_bytes(*length) as usize;
-    let body = rest.get(..length).ok_or(Damage::Cut(place))?;
-    if checksum(body) != u64::from_le_bytes(*sum) {
-        return Err(Damage::Changed(place));
+    let body = rest.get(..length).ok_or(SegmentError::Truncated(offset))?;
+    if checksum(body) != u64::from_le_bytes(*expected_checksum) {
+        return Err(SegmentError::ChecksumMismatch(offset));
     }
-    let record = packed::read(body).map_err(|error| Damage::Unknown(place, error.to_string()))?;
-    Ok((record, at + LENGTH_BYTES + CHECKSUM_BYTES + length))
+    let record = msgpack::decode(body)
+        .map_err(|error| SegmentError::UnknownRecord(offset, error.to_string()))?;
+    Ok((record, position + LENGTH_BYTES + CHECKSUM_BYTES + length))
 }

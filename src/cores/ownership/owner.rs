@@ -1,114 +1,121 @@
 //! `Ownership`: this node's part in all slots, as owner, claimant and holder. It passes on what comes: to one slot, which
-//! decides by itself, or to a procedure that spans several slots. Frames to send go into [`Out`].
+//! decides by itself, or to a procedure that spans several slots. Frames to send go into [`Output`].
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::across::claim::Claims;
-use super::across::learner::Learning;
-use super::across::leases::Leases;
-use super::across::pull::Pulls;
-use super::across::registration::Registrations;
-use super::across::replication::Rounds;
-pub use super::across::slots::Roles;
-use super::across::slots::Slots;
-use super::across::stray::Strays;
-use super::across::telling::ToldEvents;
-use super::cluster::outlook::Outlook;
-use super::data::holding::Holding;
-use super::slot::attendance::Sessions;
-pub use super::slot::counts::Counts;
-use super::slot::headroom::{Headroom, Usage};
-use super::slot::host::SlotHost;
-use super::slot::out::Out;
-use super::slot::owned::Owned;
+use super::cluster::state::ClusterState;
+use super::data::slot_data::SlotData;
+use super::procedures::claim::Claims;
+use super::procedures::learner::Learner;
+use super::procedures::leases::Leases;
+use super::procedures::orphans::Orphans;
+use super::procedures::pull::Pulls;
+use super::procedures::registration::Registrations;
+use super::procedures::replication::ReplicationTimers;
+pub use super::procedures::slots::Roles;
+use super::procedures::slots::Slots;
+use super::procedures::webhooks::WebhookDispatch;
+pub use super::slot::counters::SlotCounters;
+use super::slot::headroom::{Headroom, MemoryUsage};
+use super::slot::node_state::NodeState;
+use super::slot::output::Output;
+use super::slot::owned::OwnerState;
+use super::slot::presence::SessionTimeouts;
 use super::slot::state::{Role, SlotState};
 use crate::mutant::{Rule, without};
 use crate::ownership::slot::registry::are_still_missing;
-use crate::protocol::backend::Wanted;
+use crate::protocol::backend::EventFilter;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
-use crate::protocol::peer::{KeptSlot, Lane, PeerFrame, SlotTail};
+use crate::protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotTail};
 use crate::protocol::time::Millis;
 
 /// See the module.
 #[derive(Debug)]
 pub struct Ownership {
-    pub(super) node: SlotHost,
+    pub(super) node: NodeState,
     pub(super) slots: Slots,
     /// The number of copies that this node is set to. The cluster goes by the one in the outlook.
-    pub(super) copies_set: u8,
+    pub(super) configured_replication_factor: u8,
     pub(super) claims: Claims,
     pub(super) pulls: Pulls,
-    pub(super) strays: Strays,
+    pub(super) orphans: Orphans,
     pub(super) leases: Leases,
     pub(super) registrations: Registrations,
-    pub(super) telling: ToldEvents,
-    learning: Learning,
-    rounds: Rounds,
+    pub(super) webhooks: WebhookDispatch,
+    learner: Learner,
+    replication_timers: ReplicationTimers,
 }
 
 impl Ownership {
     /// The ownership of a node that has just started. `copies` is the configured number, 1 to 5, which this
     /// node only reports. `seed` is for the random part of pauses.
-    pub fn new(me: Incarnation, slots: u16, copies: u8, sessions: Sessions, seed: u64) -> Self {
+    pub fn new(
+        me: Incarnation,
+        slots: u16,
+        replication_factor: u8,
+        sessions: SessionTimeouts,
+        seed: u64,
+    ) -> Self {
         Self {
-            node: SlotHost::new(me, sessions),
+            node: NodeState::new(me, sessions),
             slots: Slots::new(slots),
-            copies_set: copies,
+            configured_replication_factor: replication_factor,
             claims: Claims::new(seed),
             pulls: Pulls::default(),
-            strays: Strays::default(),
+            orphans: Orphans::default(),
             leases: Leases::default(),
             registrations: Registrations::default(),
-            telling: ToldEvents::default(),
-            learning: Learning::default(),
-            rounds: Rounds::default(),
+            webhooks: WebhookDispatch::default(),
+            learner: Learner::default(),
+            replication_timers: ReplicationTimers::default(),
         }
     }
 
     /// Takes a new outlook: forgets dead nodes, claims the slots that now belong here, and
     /// chooses new followers.
-    pub fn set_outlook(&mut self, outlook: Arc<Outlook>, now: Millis, out: &mut Out) {
+    pub fn set_cluster_state(&mut self, cluster: Arc<ClusterState>, now: Millis, out: &mut Output) {
         let me = self.node.me;
-        let before = self.node.outlook.clone();
-        for node in before.live.iter().copied().filter(|node| !outlook.lives(*node)) {
-            self.node.departures.note(node, &before, now);
-            self.slots.forget_gateway(node, &mut self.node.context(now, out));
+        let before = self.node.cluster.clone();
+        for node in before.live.iter().copied().filter(|node| !cluster.is_live(*node)) {
+            self.node.departures.record_departure(node, &before, now);
+            self.slots.remove_gateway(node, &mut self.node.context(now, out));
         }
-        let came = outlook.live.iter().filter(|node| !before.lives(**node) && **node != me);
-        let came: Vec<Incarnation> = came.copied().collect();
-        self.node.departures.welcome(&came, &outlook, now);
+        let joined = cluster.live.iter().filter(|node| !before.is_live(**node) && **node != me);
+        let joined: Vec<Incarnation> = joined.copied().collect();
+        self.node.departures.record_arrivals(&joined, &cluster, now);
         let owned = self.slots.iter().filter(|slot| slot.owner().is_some()).map(|slot| slot.id);
-        self.slots.announce(Lane::Data, &came, (owned, false), out);
-        self.node.departures.note_copies((before.copies, outlook.copies), now);
-        if before.view != outlook.view {
-            self.claims.note_view(outlook.view.len(), now);
+        self.slots.announce(Lane::Data, &joined, (owned, false), out);
+        self.node.departures.record_replication_factor((before.copies, cluster.copies), now);
+        if before.view != cluster.view {
+            self.claims.handle_view_change(cluster.view.len(), now);
         }
-        self.node.outlook = outlook;
-        let SlotHost { outlook, abandoned, .. } = &mut self.node;
-        abandoned.retain(|_, missing| are_still_missing(missing, outlook));
-        if self.node.outlook.has_older_nodes != before.has_older_nodes {
-            self.end_served_pulls(out);
+        self.node.cluster = cluster;
+        let NodeState { cluster, abandoned, .. } = &mut self.node;
+        abandoned.retain(|_, missing| are_still_missing(missing, cluster));
+        if self.node.cluster.has_older_nodes != before.has_older_nodes {
+            self.abort_served_pulls(out);
         }
-        self.renew_registrations(&before);
-        self.slots.count_again();
-        self.renew_claims(now, out);
-        let (slots, outlook) = (&self.slots, &self.node.outlook);
-        self.claims.look_again(now, |slot| outlook.lives(slots.promised(slot).owner));
-        let ours = |slot| slots.owns(slot) || outlook.placement.home(slot) == Some(me);
-        self.strays.renew(|node| outlook.lives(node), ours);
-        self.slots.iter_mut().for_each(SlotState::forget_kept);
-        self.node.agenda.stray_report.soon(now);
+        self.update_registrations(&before);
+        self.slots.invalidate_roles();
+        self.update_claims(now, out);
+        let (slots, cluster) = (&self.slots, &self.node.cluster);
+        self.claims.handle_cluster_change(now, |slot| cluster.is_live(slots.promised(slot).owner));
+        let is_ours =
+            |slot| slots.owns(slot) || cluster.placement.preferred_owner(slot) == Some(me);
+        self.orphans.retain(|node| cluster.is_live(node), is_ours);
+        self.slots.iter_mut().for_each(SlotState::reset_replicated_digest);
+        self.node.pending.orphan_report.schedule_soon(now);
         self.claim_due_slots(now, out);
-        self.slots.all_owned().for_each(|mut slot| slot.plan_followers(now, &mut self.node));
-        if without(Rule::KeepStrays) {
+        self.slots.all_owned().for_each(|mut slot| slot.assign_followers(now, &mut self.node));
+        if without(Rule::KeepOrphans) {
             for slot in self.slots.iter_mut() {
-                if !self.node.outlook.is_holder(me, slot.id) {
-                    slot.drop_holding(&mut self.node);
+                if !self.node.cluster.is_designated_replica(me, slot.id) {
+                    slot.drop_data(&mut self.node);
                 }
             }
         }
-        self.learning.check_caught_up(&self.node, out);
+        self.learner.check_caught_up(&self.node, out);
         for slot in self.node.parked.slots() {
             let role = self.slots.get(slot).map(SlotState::role);
             if !matches!(role, Some(Role::Claimant(_))) {
@@ -118,48 +125,48 @@ impl Ownership {
     }
 
     /// Does everything that is due by now.
-    pub fn tick(&mut self, now: Millis, out: &mut Out) {
-        self.note_time(now);
+    pub fn tick(&mut self, now: Millis, out: &mut Output) {
+        self.detect_stall(now);
         self.node.parked.expire(now);
         self.node.refusals.expire(now);
         self.pulls.expire(&self.slots, now, out);
-        self.check_silent_claims(now, out);
+        self.check_claim_timeouts(now, out);
         self.claim_due_slots(now, out);
         let cx = &mut self.node.context(now, out);
-        self.rounds.tick(&mut self.slots, &self.pulls.served, cx);
-        self.pull_wanted(now, out);
+        self.replication_timers.tick(&mut self.slots, &self.pulls.served, cx);
+        self.pull_snapshots(now, out);
         self.check_leases(now, out);
-        self.review_again(now);
+        self.schedule_reconciles(now);
         self.send_batches(now, out);
-        self.learning.check_founding(&self.node, now, out);
+        self.learner.check_bootstrap(&self.node, now, out);
         self.announce_misplaced(now, out);
-        self.report_strays(now, out);
+        self.report_orphans(now, out);
         let cx = &mut self.node.context(now, out);
         self.slots.expire_some(cx);
-        self.slots.call_offline(cx);
-        self.slots.attend_unsure(cx);
-        self.tell_backend(now, out);
-        self.slots.sweep_audiences(&mut self.node.context(now, out));
-        self.slots.weigh(now, &mut self.node);
+        self.slots.fire_offline_timers(cx);
+        self.slots.recheck_connections(cx);
+        self.dispatch_webhooks(now, out);
+        self.slots.sweep_subscribers(&mut self.node.context(now, out));
+        self.slots.measure_memory(now, &mut self.node);
     }
 
     /// Sends what was gathered while an event was handled, such as changes for followers. The delivery core
     /// calls this after each event.
-    pub fn send_gathered(&mut self, now: Millis, out: &mut Out) {
-        self.review_replicas(now, out);
+    pub fn flush(&mut self, now: Millis, out: &mut Output) {
+        self.reconcile_replicas(now, out);
         self.slots.send_tails(&mut self.node.context(now, out));
-        if !self.node.agenda.urgent.is_empty() {
+        if !self.node.pending.urgent_snapshots.is_empty() {
             let (urgent, served) =
-                (std::mem::take(&mut self.node.agenda.urgent), &self.pulls.served);
-            self.slots.ask_to_follow_in(urgent, served, &mut self.node.context(now, out));
+                (std::mem::take(&mut self.node.pending.urgent_snapshots), &self.pulls.served);
+            self.slots.request_snapshots_for(urgent, served, &mut self.node.context(now, out));
         }
-        self.ask_for_leases(now, out);
-        self.node.owed.pay(out);
+        self.send_lease_requests(now, out);
+        self.node.replies.flush(out);
     }
 
     /// Whether sending has left more to do.
-    pub fn has_gathered(&self) -> bool {
-        !self.node.agenda.unreviewed.is_empty()
+    pub fn needs_flush(&self) -> bool {
+        !self.node.pending.to_reconcile.is_empty()
     }
 
     /// Takes a frame for an owner, claimant or holder. Returns any other frame.
@@ -168,36 +175,36 @@ impl Ownership {
         from: Incarnation,
         frame: PeerFrame,
         now: Millis,
-        out: &mut Out,
+        out: &mut Output,
     ) -> Option<PeerFrame> {
-        self.note_time(now);
+        self.detect_stall(now);
         match frame {
             PeerFrame::Operation(_)
             | PeerFrame::Fanout { .. }
-            | PeerFrame::Ask { .. }
+            | PeerFrame::Query { .. }
             | PeerFrame::Unsubscribe { .. }
             | PeerFrame::Interest { .. } => self.handle_request(from, frame, now, out),
             PeerFrame::Digest { slots } => {
                 self.slots.compare_interest(from, &slots, &mut self.node.context(now, out));
             }
-            PeerFrame::Promise(answer) => self.handle_promise(from, answer, now, out),
+            PeerFrame::Promise(response) => self.handle_promise(from, response, now, out),
             PeerFrame::Pull { claim, pull, slots } => {
-                self.pulls.served.begin(from, (claim, pull), slots, (&self.slots, now), out);
+                self.pulls.served.start(from, (claim, pull), slots, (&self.slots, now), out);
             }
-            PeerFrame::Pulled { claim, pull, number, copies, last } => {
-                self.handle_pulled(from, claim, (pull, number), (copies, last), now, out);
+            PeerFrame::Pulled { claim, pull, number, snapshots, last } => {
+                self.handle_pulled(from, claim, (pull, number), (snapshots, last), now, out);
             }
-            PeerFrame::Stray { slots } => self.handle_stray(from, slots, now, out),
+            PeerFrame::OrphanReport { slots } => self.handle_orphan_report(from, slots, now, out),
             PeerFrame::PulledAck { pull, number } => {
                 self.pulls.served.acknowledge(from, (pull, number), (&self.slots, now), out);
             }
             PeerFrame::Replicated { slots } => {
-                self.slots.note_held(from, slots, &mut self.node.context(now, out));
+                self.slots.handle_acks(from, slots, &mut self.node.context(now, out));
             }
             PeerFrame::Fenced { slots } => self.handle_fenced(&slots, now, out),
             PeerFrame::Follow { slots } => self.handle_follow(from, &slots, now, out),
             PeerFrame::Followed { slots } => {
-                self.slots.note_followed(from, &slots, &mut self.node.context(now, out));
+                self.slots.handle_snapshot_acks(from, &slots, &mut self.node.context(now, out));
             }
             PeerFrame::Confirm { number, slots } => {
                 self.handle_confirm(from, (number, slots), now, out);
@@ -205,11 +212,13 @@ impl Ownership {
             PeerFrame::Confirmed { number, slots } => {
                 self.handle_confirmed(from, number, slots, now, out);
             }
-            PeerFrame::Kept { slots } => {
-                for KeptSlot { slot, digest, whole } in slots {
+            PeerFrame::OrphanAck { slots } => {
+                for AckedOrphan { slot, digest, is_complete: is_full_replica } in slots {
                     let state = self.slots.get_mut(slot).filter(|it| it.promised().owner == from);
                     let node = &mut self.node;
-                    state.into_iter().for_each(|state| state.note_kept(digest, whole, node));
+                    state
+                        .into_iter()
+                        .for_each(|state| state.record_replicated(digest, is_full_replica, node));
                 }
             }
             PeerFrame::Register { number, sets } => {
@@ -218,47 +227,47 @@ impl Ownership {
             PeerFrame::Registered { number, rejected } => {
                 self.handle_registered(from, (number, &rejected), now, out);
             }
-            PeerFrame::Covered => self.learning.cover(from, &self.node, out),
+            PeerFrame::CaughtUp => self.learner.record_caught_up(from, &self.node, out),
             other => return Some(other),
         }
         None
     }
 
-    /// Takes changes from an owner. `asks` says whether this node waits for the owner's answer about a channel's
+    /// Takes changes from an owner. `awaits_position` says whether this node waits for the owner's answer about a channel's
     /// position. If it waits for a channel that has a new publication, the owner shows all of the slot's new
     /// publications instead.
     pub fn handle_replicate(
         &mut self,
         owner: Incarnation,
         tails: Vec<SlotTail>,
-        asks: impl Fn(Slot, &Channel) -> bool,
+        awaits_position: impl Fn(Slot, &Channel) -> bool,
         now: Millis,
-        out: &mut Out,
+        out: &mut Output,
     ) {
-        self.note_time(now);
+        self.detect_stall(now);
         for tail in tails {
             let (slot, epoch) = (tail.slot, Epoch { term: tail.term, owner });
             if let Some(higher) = self.promise_to(slot, epoch, now) {
-                self.node.owed.fence(owner, slot, higher);
+                self.node.replies.fence(owner, slot, higher);
             } else if let Some(state) = self.slots.get_mut(slot) {
-                state.take_tail(tail, &asks, &mut self.node.context(now, out));
+                state.apply_tail(tail, &awaits_position, &mut self.node.context(now, out));
             }
         }
     }
 
     /// Sets which events the backend wants. Call this before the first outlook.
-    pub fn want_events(&mut self, wanted: Wanted) {
-        self.node.wanted = wanted;
+    pub fn set_webhook_filter(&mut self, filter: EventFilter) {
+        self.node.webhook_filter = filter;
     }
 
     /// Sets how many bytes streams, records and waiting operations may take together.
-    pub fn set_room(&mut self, bytes: u64) {
-        self.node.memory.usage.max = bytes;
+    pub fn set_memory_limit(&mut self, bytes: u64) {
+        self.node.memory.usage.max_bytes = bytes;
     }
 
     /// Sets which other nodes have little room, or none.
-    pub fn set_rooms(&mut self, rooms: BTreeMap<Incarnation, Headroom>) {
-        self.node.memory.others = rooms;
+    pub fn set_peer_headroom(&mut self, headroom: BTreeMap<Incarnation, Headroom>) {
+        self.node.memory.peers = headroom;
     }
 }
 
@@ -275,52 +284,56 @@ impl Ownership {
     }
 
     /// This node's data of a slot, if it holds any.
-    pub fn holding(&self, slot: Slot) -> Option<&Holding> {
-        self.slots.holding(slot)
+    pub fn slot_data(&self, slot: Slot) -> Option<&SlotData> {
+        self.slots.data(slot)
     }
 
     /// Whether an owned slot was won a moment ago while a node was missing.
     pub fn is_incomplete(&self, slot: Slot, now: Millis) -> bool {
         let owned = self.slots.get(slot).and_then(SlotState::owner);
-        owned.is_some_and(|owned: &Owned| owned.is_incomplete(now))
+        owned.is_some_and(|owned: &OwnerState| owned.is_incomplete(now))
     }
 
     /// Whether members disappeared a moment ago without saying that they leave.
-    pub fn misses_members(&self, now: Millis) -> bool {
-        self.node.departures.misses_members(now)
+    pub fn has_missing_members(&self, now: Millis) -> bool {
+        self.node.departures.has_recent_failures(now)
     }
 
     /// The latest outlook.
-    pub fn outlook(&self) -> &Outlook {
-        &self.node.outlook
+    pub fn cluster_state(&self) -> &ClusterState {
+        &self.node.cluster
     }
 
     /// The slots that this node owns, and how many it claims.
     pub fn roles(&self) -> Roles {
-        let SlotHost { me, outlook, .. } = &self.node;
-        self.slots.count(|slot| outlook.placement.home(slot) == Some(*me))
+        let NodeState { me, cluster, .. } = &self.node;
+        self.slots.roles(|slot| cluster.placement.preferred_owner(slot) == Some(*me))
     }
 
     /// How many slots have data here, and how many requests are parked.
     pub fn sizes(&self) -> (usize, u64) {
-        (self.node.held.len(), self.node.parked.len() as u64)
+        (self.node.slots_with_data.len(), self.node.parked.len() as u64)
     }
 
     /// The counters of this node's slots since the start.
-    pub fn counts(&self) -> Counts {
-        let (begun, no_memory) = (self.claims.begun(), self.node.memory.refused());
-        Counts { begun, no_memory, ..self.node.counts }
+    pub fn counters(&self) -> SlotCounters {
+        let (claims_started, refused_for_memory) =
+            (self.claims.started(), self.node.memory.refused());
+        SlotCounters { claims_started, refused_for_memory, ..self.node.counters }
     }
 
     /// The bytes in use.
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> MemoryUsage {
         let usage = self.node.memory.usage;
-        let fails = self.node.journal.unsynced.fails();
-        Usage { room: if fails { Headroom::NoDisk } else { usage.room }, ..usage }
+        let is_disk_failing = self.node.journal.unsynced.is_disk_failing();
+        MemoryUsage {
+            headroom: if is_disk_failing { Headroom::DiskFailed } else { usage.headroom },
+            ..usage
+        }
     }
 
     /// Whether the backend is told of each connection.
-    pub fn tells_connections(&self) -> bool {
-        self.node.wanted.connections
+    pub fn reports_connections(&self) -> bool {
+        self.node.webhook_filter.connections
     }
 }

@@ -3,7 +3,7 @@ use std::fs;
 use std::path::Path;
 
 /// Each folder, with the folders that its files may use beside itself.
-const MAY_USE: [(&str, &[&str]); 4] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 4] = [
     ("data", &[]),
     ("cluster", &[]),
     ("slot", &["data", "cluster"]),
@@ -11,32 +11,35 @@ const MAY_USE: [(&str, &[&str]); 4] = [
 ];
 
 /// The names behind `ownership::` in the files below a folder, with the file of each.
-fn used(folder: &Path) -> Vec<(String, String)> {
-    let mut used = Vec::new();
-    for entry in fs::read_dir(folder).expect("a folder") {
+fn imports(directory: &Path) -> Vec<(String, String)> {
+    let mut imported = Vec::new();
+    for entry in fs::read_dir(directory).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
-            used.extend(self::used(&path));
+            imported.extend(self::imports(&path));
             continue;
         }
-        let text = fs::read_to_string(&path).expect("a source");
-        for behind in text.split("ownership::").skip(1) {
-            let name = behind.split(|c: char| !c.is_alphanumeric() && c != '_').next();
-            used.push((name.unwrap_or_default().to_owned(), path.display().to_string()));
+        let source = fs::read_to_string(&path).expect("a source");
+        for rest in source.split("ownership::").skip(1) {
+            let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next();
+            imported.push((name.unwrap_or_default().to_owned(), path.display().to_string()));
         }
     }
-    used
+    imported
 }
 
 #[test]
-fn no_part_uses_what_is_above_it() {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("ownership");
-    for (folder, others) in MAY_USE {
-        let used = used(&here.join(folder));
-        assert!(used.iter().any(|(name, _)| name == folder), "{folder} doesn't use itself?");
-        for (name, file) in used {
-            let may = name == folder || others.contains(&name.as_str());
-            assert!(may, "{file} uses {name}, which is above it");
+fn no_layer_depends_on_a_higher_one() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("ownership");
+    for (directory, allowed) in ALLOWED_DEPENDENCIES {
+        let imported = imports(&root.join(directory));
+        assert!(
+            imported.iter().any(|(name, _)| name == directory),
+            "{directory} doesn't use itself?"
+        );
+        for (name, file) in imported {
+            let is_allowed = name == directory || allowed.contains(&name.as_str());
+            assert!(is_allowed, "{file} uses {name}, which is above it");
         }
     }
 }

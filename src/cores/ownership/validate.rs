@@ -4,30 +4,30 @@ mod values;
 
 use thiserror::Error;
 
-use crate::ownership::data::holding::{
-    EVENT_EPOCHS_MAX, EVENTS_MAX, RANGES_MAX, REMOVED_NAMES_MAX,
+use crate::ownership::data::slot_data::{
+    EVENT_EPOCHS_MAX, EVENTS_MAX, RANGES_MAX, REMOVED_POSITIONS_MAX,
 };
-use crate::ownership::data::stream::{LINEAGE_LEN_MAX, SIDE_NAMES_MAX, SIDES_MAX};
+use crate::ownership::data::stream::{FORK_POSITIONS_MAX, FORKS_MAX, LINEAGE_LEN_MAX};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Position, Slot};
 use crate::protocol::peer::{
-    Body, Change, ChangeRange, ClaimAnswer, EntryCopy, EventsCopy, Operation, PastEvents,
-    PeerFrame, Query, RangeTerm, RareCopy, RecordsPart, Removal, Side, SideEpoch, SideName,
-    SidesCopy, SlotCopy, SlotEpoch, StreamCopy, TakenEpoch,
+    Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot, ForkAlias,
+    ForkEpoch, ForkStart, ForksSnapshot, MergedEpoch, Operation, OperationBody, PeerFrame, Query,
+    RangeTerm, RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtras, StreamSnapshot,
 };
-use crate::protocol::user::{Field, Stamp, Stamped, UserChange};
+use crate::protocol::user::{RecordField, Stamp, StampedChange, UserChange};
 
 /// Terms, offsets and indices stay below this, so that adding to them never overflows.
-const COUNT_MAX: u64 = u64::MAX / 4;
+const COUNTER_MAX: u64 = u64::MAX / 4;
 /// Longest time to live: ten years in milliseconds.
 const TTL_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
 
 /// Most nodes that an answer to a claim may name.
-pub const LIVE_MAX: usize = 4_096;
+pub const NODES_MAX: usize = 4_096;
 
 /// Why a frame was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum Invalid {
+pub enum InvalidFrame {
     /// A slot that the cluster doesn't have, or that isn't the slot of its channel.
     #[error("a slot is out of range or isn't its channel's")]
     Slot,
@@ -36,9 +36,9 @@ pub enum Invalid {
     Ranges,
     /// An epoch, offset, number or time to live that is out of range.
     #[error("an epoch, offset or number is out of range")]
-    Count,
+    OutOfRange,
     /// More nodes than a cluster can have.
-    #[error("more than {LIVE_MAX} nodes are named")]
+    #[error("more than {NODES_MAX} nodes are named")]
     Nodes,
     /// A user's record for a channel that isn't an inbox, or a part of a record over its limit.
     #[error("a user's record is out of bounds")]
@@ -48,20 +48,20 @@ pub enum Invalid {
     Value,
     /// Parts of a stream that contradict each other.
     #[error("a copy of a stream contradicts itself")]
-    Copy,
+    Snapshot,
 }
 
 /// Checks a frame in a cluster of `slots` slots.
-pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), Invalid> {
-    let place = |slot: Slot, channel: &Channel| match channel.slot(slots) == slot {
+pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
+    let check_slot = |slot: Slot, channel: &Channel| match channel.slot(slots) == slot {
         true => Ok(()),
-        false => Err(Invalid::Slot),
+        false => Err(InvalidFrame::Slot),
     };
     match frame {
         PeerFrame::Operation(Operation {
             slot,
             epoch,
-            lowest,
+            lowest_pending: lowest,
             number,
             channel,
             options,
@@ -69,273 +69,315 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), Invalid> {
             ..
         }) => {
             match body {
-                Body::Values(operation) => values::request(&operation.request, *slot, slots)?,
-                _ => place(*slot, channel)?,
+                OperationBody::Values(operation) => {
+                    values::check_request(&operation.request, *slot, slots)?
+                }
+                _ => check_slot(*slot, channel)?,
             }
-            if let Body::User(change) = body {
-                of_user(channel, change)?;
+            if let OperationBody::User(change) = body {
+                check_user_change(channel, change)?;
                 // Only the owner sets these, because it sees who is connected.
-                let noted = matches!(change.field(), Field::Status | Field::Connection(_));
-                ensure(!noted, Invalid::User)?;
+                let is_owner_only =
+                    matches!(change.field(), RecordField::Status | RecordField::Connection(_));
+                ensure(!is_owner_only, InvalidFrame::User)?;
             }
-            ensure(*lowest <= *number && *number < COUNT_MAX, Invalid::Count)?;
-            ensure(known(*epoch), Invalid::Count)?;
-            sane(*options)
+            ensure(*lowest <= *number && *number < COUNTER_MAX, InvalidFrame::OutOfRange)?;
+            ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange)?;
+            check_options(*options)
         }
-        PeerFrame::Ask { slot, epoch, channel, options, query, .. } => {
+        PeerFrame::Query { slot, epoch, channel, options, query, .. } => {
             match query {
                 Query::Values(query) => {
-                    ensure(query.slot(slots) == *slot && slot.0 < slots, Invalid::Slot)?
+                    ensure(query.slot(slots) == *slot && slot.0 < slots, InvalidFrame::Slot)?
                 }
-                _ => place(*slot, channel)?,
+                _ => check_slot(*slot, channel)?,
             }
-            ensure(known(*epoch), Invalid::Count)?;
-            sane(*options)
+            ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange)?;
+            check_options(*options)
         }
         PeerFrame::Fanout { slot, channel, .. } | PeerFrame::Unsubscribe { slot, channel, .. } => {
-            place(*slot, channel)
+            check_slot(*slot, channel)
         }
         PeerFrame::Interest { interest, .. } => {
-            interest.channels.iter().try_for_each(|c| place(interest.slot, &c.channel))
+            interest.channels.iter().try_for_each(|c| check_slot(interest.slot, &c.channel))
         }
         PeerFrame::Prepare { slots: ranges, .. } | PeerFrame::Owned { slots: ranges, .. } => {
-            in_order(ranges, slots)
+            check_slot_ranges(ranges, slots)
         }
-        PeerFrame::Promise(ClaimAnswer {
+        PeerFrame::Promise(ClaimResponse {
             rejected: promised,
             live,
-            vanished,
+            failed: departed,
             replica_sets,
             ..
         }) => {
-            values::known_sets(replica_sets, slots)?;
-            ensure(live.len().max(vanished.len()) <= LIVE_MAX, Invalid::Nodes)?;
+            values::check_known_sets(replica_sets, slots)?;
+            ensure(live.len().max(departed.len()) <= NODES_MAX, InvalidFrame::Nodes)?;
             // An epoch of the receiver itself is harmless: it has claimed again since it asked.
-            each_promised(promised, slots)
+            check_slot_epochs(promised, slots)
         }
         PeerFrame::Fenced { slots: promised }
-        | PeerFrame::Registered { rejected: promised, .. } => each_promised(promised, slots),
-        PeerFrame::Register { sets, .. } => values::registrations(sets, slots),
-        PeerFrame::Pulled { copies, .. } => copies.iter().try_for_each(|copy| whole(copy, slots)),
+        | PeerFrame::Registered { rejected: promised, .. } => check_slot_epochs(promised, slots),
+        PeerFrame::Register { sets, .. } => values::check_registrations(sets, slots),
+        PeerFrame::Pulled { snapshots, .. } => {
+            snapshots.iter().try_for_each(|snapshot| check_snapshot(snapshot, slots))
+        }
         PeerFrame::Replicate { tails } => tails.iter().try_for_each(|tail| {
-            ensure(tail.slot.0 < slots, Invalid::Slot)?;
-            let counts = [tail.term, tail.from, tail.after, tail.committed];
-            ensure(tail.term > 0 && counts.iter().all(|n| *n < COUNT_MAX), Invalid::Count)?;
-            tail.changes.iter().try_for_each(|change| sound(change, tail.slot, slots))
+            ensure(tail.slot.0 < slots, InvalidFrame::Slot)?;
+            let counters = [tail.term, tail.from, tail.after, tail.committed];
+            ensure(
+                tail.term > 0 && counters.iter().all(|n| *n < COUNTER_MAX),
+                InvalidFrame::OutOfRange,
+            )?;
+            tail.changes.iter().try_for_each(|change| check_change(change, tail.slot, slots))
         }),
         PeerFrame::Follow { slots: followed } => followed.iter().try_for_each(|followed| {
-            ensure(followed.slot.0 < slots, Invalid::Slot)?;
-            ensure((1..COUNT_MAX).contains(&followed.term), Invalid::Count)
+            ensure(followed.slot.0 < slots, InvalidFrame::Slot)?;
+            ensure((1..COUNTER_MAX).contains(&followed.term), InvalidFrame::OutOfRange)
         }),
         _ => Ok(()),
     }
 }
 
-fn each_promised(promised: &[SlotEpoch], slots: u16) -> Result<(), Invalid> {
+fn check_slot_epochs(promised: &[SlotEpoch], slots: u16) -> Result<(), InvalidFrame> {
     promised.iter().try_for_each(|SlotEpoch { slot, epoch }| {
-        ensure(slot.0 < slots, Invalid::Slot)?;
-        ensure(known(*epoch), Invalid::Count)
+        ensure(slot.0 < slots, InvalidFrame::Slot)?;
+        ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange)
     })
 }
 
-fn ensure(holds: bool, invalid: Invalid) -> Result<(), Invalid> {
-    if holds { Ok(()) } else { Err(invalid) }
+fn ensure(condition: bool, error: InvalidFrame) -> Result<(), InvalidFrame> {
+    if condition { Ok(()) } else { Err(error) }
 }
 
-fn known(epoch: Epoch) -> bool {
-    epoch.term < COUNT_MAX
+fn is_valid_epoch(epoch: Epoch) -> bool {
+    epoch.term < COUNTER_MAX
 }
 
-fn sane(options: ChannelOptions) -> Result<(), Invalid> {
-    ensure(options.history_ttl_ms <= TTL_MS_MAX, Invalid::Count)
+fn check_options(options: ChannelOptions) -> Result<(), InvalidFrame> {
+    ensure(options.history_ttl_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)
 }
 
 /// Checks ranges of one term each. All must be in range, and together no longer than the cluster's slots.
-fn in_order(ranges: &[RangeTerm], slots: u16) -> Result<(), Invalid> {
+fn check_slot_ranges(ranges: &[RangeTerm], slots: u16) -> Result<(), InvalidFrame> {
     let mut total = 0_usize;
     for RangeTerm { slots: range, term } in ranges {
-        ensure(range.first <= range.last, Invalid::Ranges)?;
-        ensure(range.last.0 < slots, Invalid::Slot)?;
-        ensure((1..COUNT_MAX).contains(term), Invalid::Count)?;
+        ensure(range.first <= range.last, InvalidFrame::Ranges)?;
+        ensure(range.last.0 < slots, InvalidFrame::Slot)?;
+        ensure((1..COUNTER_MAX).contains(term), InvalidFrame::OutOfRange)?;
         total += usize::from(range.last.0 - range.first.0) + 1;
-        ensure(total <= usize::from(slots), Invalid::Ranges)?;
+        ensure(total <= usize::from(slots), InvalidFrame::Ranges)?;
     }
     Ok(())
 }
 
-fn whole(copy: &SlotCopy, slots: u16) -> Result<(), Invalid> {
-    ensure(copy.applied.iter().all(|last| last.number < COUNT_MAX), Invalid::Count)?;
-    copy.loose.iter().try_for_each(|loose| {
-        ensure(loose.channel.slot(slots) == copy.slot, Invalid::Slot)?;
-        sane(loose.publication.options)?;
-        placed(Some(loose.publication.follows), &loose.publication.entry)
+fn check_snapshot(snapshot: &SlotSnapshot, slots: u16) -> Result<(), InvalidFrame> {
+    ensure(
+        snapshot.applied.iter().all(|last| last.number < COUNTER_MAX),
+        InvalidFrame::OutOfRange,
+    )?;
+    snapshot.detached.iter().try_for_each(|detached| {
+        ensure(detached.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
+        check_options(detached.publication.options)?;
+        check_entry(Some(detached.publication.follows), &detached.publication.entry)
     })?;
-    copy.keys.iter().try_for_each(|key| {
-        ensure(key.channel.slot(slots) == copy.slot, Invalid::Slot)?;
-        ensure(key.ttl_ms <= TTL_MS_MAX, Invalid::Count)
+    snapshot.keys.iter().try_for_each(|key| {
+        ensure(key.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
+        ensure(key.ttl_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)
     })?;
-    copy.users.iter().try_for_each(|copy_of| {
-        ensure(copy_of.user.slot(slots) == copy.slot, Invalid::Slot)?;
-        ensure(copy_of.ttl_ms <= TTL_MS_MAX, Invalid::Count)?;
-        copy_of.fields.iter().try_for_each(|field| stamped(&copy_of.user, &field.stamped))
+    snapshot.users.iter().try_for_each(|record| {
+        ensure(record.user.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
+        ensure(record.ttl_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)?;
+        record.fields.iter().try_for_each(|field| check_stamped(&record.user, &field.stamped))
     })?;
-    copy.streams.iter().try_for_each(|stream| {
-        ensure(stream.channel.slot(slots) == copy.slot, Invalid::Slot)?;
-        consistent(stream)
+    snapshot.streams.iter().try_for_each(|stream| {
+        ensure(stream.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
+        check_stream(stream)
     })?;
-    let Some(RareCopy { removed, events, values, table_part, records_part }) = copy.rare.as_deref()
+    let Some(SnapshotExtras { removed, events, values, table_part, records_part }) =
+        snapshot.extras.as_deref()
     else {
         return Ok(());
     };
     if let Some(RecordsPart::Last(ranges)) = records_part {
-        ensure(ranges.len() <= RANGES_MAX, Invalid::Copy)?;
-        ranges.iter().try_for_each(ordered)?;
+        ensure(ranges.len() <= RANGES_MAX, InvalidFrame::Snapshot)?;
+        ranges.iter().try_for_each(check_change_range)?;
     }
-    table_part.iter().try_for_each(values::table_part)?;
-    values.iter().try_for_each(|values| values::copy(values, copy.slot, slots))?;
-    if let Some(EventsCopy { waiting, past }) = events {
-        ensure(waiting.len() <= EVENTS_MAX, Invalid::Copy)?;
+    table_part.iter().try_for_each(values::check_table_part)?;
+    values.iter().try_for_each(|values| values::check_snapshot(values, snapshot.slot, slots))?;
+    if let Some(EventsSnapshot { pending: waiting, watermarks }) = events {
+        ensure(waiting.len() <= EVENTS_MAX, InvalidFrame::Snapshot)?;
         waiting.iter().try_for_each(|event| {
-            ensure(event.subject.slot(slots) == copy.slot, Invalid::Slot)?;
-            made(&event.stamp)
+            ensure(event.subject.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
+            check_stamp(&event.stamp)
         })?;
-        few(past)?;
+        check_past_events(watermarks)?;
     }
     removed.iter().try_for_each(|removed| {
-        ensure(removed.channel.slot(slots) == copy.slot, Invalid::Slot)?;
-        bounded(&removed.removal)
+        ensure(removed.channel.slot(slots) == snapshot.slot, InvalidFrame::Slot)?;
+        check_removal(&removed.removal)
     })
 }
 
-fn ordered(range: &ChangeRange) -> Result<(), Invalid> {
-    ensure(range.after < range.last && range.last < COUNT_MAX, Invalid::Count)
+fn check_change_range(range: &ChangeRange) -> Result<(), InvalidFrame> {
+    ensure(range.after < range.last && range.last < COUNTER_MAX, InvalidFrame::OutOfRange)
 }
 
-fn few(past: &[PastEvents]) -> Result<(), Invalid> {
-    ensure(past.len() <= EVENT_EPOCHS_MAX, Invalid::Copy)?;
-    let counts = |it: &PastEvents| known(it.epoch) && it.upto.max(it.dropped) < COUNT_MAX;
-    ensure(past.iter().all(counts), Invalid::Count)
+fn check_past_events(watermarks: &[EventWatermark]) -> Result<(), InvalidFrame> {
+    ensure(watermarks.len() <= EVENT_EPOCHS_MAX, InvalidFrame::Snapshot)?;
+    let is_in_range =
+        |it: &EventWatermark| is_valid_epoch(it.epoch) && it.up_to.max(it.dropped) < COUNTER_MAX;
+    ensure(watermarks.iter().all(is_in_range), InvalidFrame::OutOfRange)
 }
 
-fn bounded(Removal { names, ttl_ms }: &Removal) -> Result<(), Invalid> {
-    ensure(names.len() <= REMOVED_NAMES_MAX, Invalid::Copy)?;
-    let counts = |name: &Position| known(name.epoch.epoch) && name.offset < COUNT_MAX;
-    ensure(names.iter().all(counts) && *ttl_ms <= TTL_MS_MAX, Invalid::Count)
+fn check_removal(
+    Removal { last_positions: positions, ttl_ms }: &Removal,
+) -> Result<(), InvalidFrame> {
+    ensure(positions.len() <= REMOVED_POSITIONS_MAX, InvalidFrame::Snapshot)?;
+    let is_in_range =
+        |position: &Position| is_valid_epoch(position.epoch.epoch) && position.offset < COUNTER_MAX;
+    ensure(positions.iter().all(is_in_range) && *ttl_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)
 }
 
-fn sound(change: &Change, slot: Slot, slots: u16) -> Result<(), Invalid> {
+fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFrame> {
     let channel = match change {
         Change::Publish { channel, options, follows, entry, event, .. } => {
-            sane(*options)?;
-            placed(*follows, entry)?;
-            event.as_deref().map_or(Ok(()), made)?;
+            check_options(*options)?;
+            check_entry(*follows, entry)?;
+            event.as_deref().map_or(Ok(()), check_stamp)?;
             channel
         }
-        Change::Begin { channel, options, epoch } => {
-            sane(*options)?;
-            ensure(known(epoch.epoch), Invalid::Count)?;
+        Change::CreateStream { channel, options, epoch } => {
+            check_options(*options)?;
+            ensure(is_valid_epoch(epoch.epoch), InvalidFrame::OutOfRange)?;
             channel
         }
-        Change::Forget { channel, .. } => channel,
+        Change::DeleteStream { channel, .. } => channel,
         Change::User { user, ttl_ms, operation, stamped: change, range } => {
-            range.iter().try_for_each(ordered)?;
-            ensure(*ttl_ms <= TTL_MS_MAX, Invalid::Count)?;
-            ensure(operation.is_none_or(|id| id.number < COUNT_MAX), Invalid::Count)?;
-            stamped(user, change)?;
+            range.iter().try_for_each(check_change_range)?;
+            ensure(*ttl_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)?;
+            ensure(operation.is_none_or(|id| id.number < COUNTER_MAX), InvalidFrame::OutOfRange)?;
+            check_stamped(user, change)?;
             user
         }
-        Change::ForgetUser { user, .. } => user,
+        Change::PurgeUserTombstones { user, .. } => user,
         Change::Remove { channel, removal, operation } => {
-            ensure(operation.number < COUNT_MAX, Invalid::Count)?;
-            bounded(removal)?;
+            ensure(operation.number < COUNTER_MAX, InvalidFrame::OutOfRange)?;
+            check_removal(removal)?;
             channel
         }
-        Change::Told { subject, past } => {
-            few(past)?;
+        Change::EventsDelivered { subject, watermarks } => {
+            check_past_events(watermarks)?;
             subject
         }
         Change::ForgetGateways { .. } => return Ok(()),
-        Change::TakeOverValues { epoch, .. } => return ensure(known(*epoch), Invalid::Count),
-        Change::Values { change, .. } => return values::copy(change, slot, slots),
-        Change::ForgetValues { keys } => {
-            return ensure(keys.iter().all(|it| it.key.slot(slots) == slot), Invalid::Slot);
+        Change::TakeOverValues { epoch, .. } => {
+            return ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange);
         }
-        Change::Key { channel, operation, range, .. } => {
-            range.iter().try_for_each(ordered)?;
-            ensure(operation.number < COUNT_MAX, Invalid::Count)?;
+        Change::Values { change, .. } => return values::check_snapshot(change, slot, slots),
+        Change::PurgeValueTombstones { keys } => {
+            return ensure(keys.iter().all(|it| it.key.slot(slots) == slot), InvalidFrame::Slot);
+        }
+        Change::IdempotencyKey { channel, operation, range, .. } => {
+            range.iter().try_for_each(check_change_range)?;
+            ensure(operation.number < COUNTER_MAX, InvalidFrame::OutOfRange)?;
             channel
         }
     };
-    ensure(channel.slot(slots) == slot, Invalid::Slot)
+    ensure(channel.slot(slots) == slot, InvalidFrame::Slot)
 }
 
-fn of_user(user: &Channel, change: &UserChange) -> Result<(), Invalid> {
+fn check_user_change(user: &Channel, change: &UserChange) -> Result<(), InvalidFrame> {
     // A channel has only a status: whether it has subscribers.
-    let has_it = match user.inbox_user() {
+    let has_field = match user.inbox_user() {
         Some(_) => true,
-        None => user.status_user().is_none() && change.field() == Field::Status,
+        None => user.status_user().is_none() && change.field() == RecordField::Status,
     };
-    ensure(has_it && change.fits().is_ok(), Invalid::User)
+    ensure(has_field && change.check_sizes().is_ok(), InvalidFrame::User)
 }
 
-fn made(Stamp { epoch, index }: &Stamp) -> Result<(), Invalid> {
-    ensure(known(*epoch) && *index < COUNT_MAX, Invalid::Count)
+fn check_stamp(Stamp { epoch, index }: &Stamp) -> Result<(), InvalidFrame> {
+    ensure(is_valid_epoch(*epoch) && *index < COUNTER_MAX, InvalidFrame::OutOfRange)
 }
 
-fn stamped(user: &Channel, stamped: &Stamped) -> Result<(), Invalid> {
-    made(&stamped.stamp)?;
+fn check_stamped(user: &Channel, stamped: &StampedChange) -> Result<(), InvalidFrame> {
+    check_stamp(&stamped.stamp)?;
     let ago_ms = match stamped.change {
         UserChange::Offline { ago_ms } => ago_ms,
         _ => 0,
     };
-    ensure(ago_ms <= TTL_MS_MAX, Invalid::Count)?;
-    of_user(user, &stamped.change)
+    ensure(ago_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)?;
+    check_user_change(user, &stamped.change)
 }
 
 /// Checks an entry, and that it follows the offset before its own.
-fn placed(follows: Option<Position>, entry: &EntryCopy) -> Result<(), Invalid> {
+fn check_entry(follows: Option<Position>, entry: &EntrySnapshot) -> Result<(), InvalidFrame> {
     let Position { epoch, offset } = entry.publication.position();
-    ensure(known(epoch.epoch) && (1..COUNT_MAX).contains(&offset), Invalid::Count)?;
-    ensure(entry.ttl_ms <= TTL_MS_MAX && entry.operation.number < COUNT_MAX, Invalid::Count)?;
-    ensure(follows.is_none_or(|follows| follows.offset == offset - 1), Invalid::Copy)
+    ensure(
+        is_valid_epoch(epoch.epoch) && (1..COUNTER_MAX).contains(&offset),
+        InvalidFrame::OutOfRange,
+    )?;
+    ensure(
+        entry.ttl_ms <= TTL_MS_MAX && entry.operation.number < COUNTER_MAX,
+        InvalidFrame::OutOfRange,
+    )?;
+    ensure(follows.is_none_or(|follows| follows.offset == offset - 1), InvalidFrame::Snapshot)
 }
 
-fn consistent(stream: &StreamCopy) -> Result<(), Invalid> {
-    let StreamCopy { options, lineage, top, low, after, entries, sides, gap, .. } = stream;
-    sane(*options)?;
-    ensure(*top < COUNT_MAX, Invalid::Count)?;
-    parted(sides, *top)?;
-    ensure(lineage.len() <= LINEAGE_LEN_MAX, Invalid::Copy)?;
-    ensure(lineage.iter().all(|start| known(start.epoch.epoch)), Invalid::Count)?;
-    ensure(entries.iter().all(|entry| entry.ttl_ms <= TTL_MS_MAX), Invalid::Count)?;
-    ensure(entries.iter().all(|entry| entry.operation.number < COUNT_MAX), Invalid::Count)?;
+fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
+    let StreamSnapshot { options, lineage, top, low, after, entries, forks, gap, .. } = stream;
+    check_options(*options)?;
+    ensure(*top < COUNTER_MAX, InvalidFrame::OutOfRange)?;
+    check_forks(forks, *top)?;
+    ensure(lineage.len() <= LINEAGE_LEN_MAX, InvalidFrame::Snapshot)?;
+    ensure(
+        lineage.iter().all(|start| is_valid_epoch(start.epoch.epoch)),
+        InvalidFrame::OutOfRange,
+    )?;
+    ensure(entries.iter().all(|entry| entry.ttl_ms <= TTL_MS_MAX), InvalidFrame::OutOfRange)?;
+    ensure(
+        entries.iter().all(|entry| entry.operation.number < COUNTER_MAX),
+        InvalidFrame::OutOfRange,
+    )?;
     // `top` is small enough to add to it; the other numbers may be any.
-    let firsts = lineage.windows(2).all(|pair| pair[0].first <= pair[1].first);
-    let begins = lineage.first().is_some_and(|start| start.first >= 1);
-    let ends = lineage.last().is_some_and(|start| start.first <= *top + 1);
-    ensure(firsts && begins && ends, Invalid::Copy)?;
+    let is_sorted = lineage.windows(2).all(|pair| pair[0].first <= pair[1].first);
+    let has_valid_start = lineage.first().is_some_and(|start| start.first >= 1);
+    let has_valid_end = lineage.last().is_some_and(|start| start.first <= *top + 1);
+    ensure(is_sorted && has_valid_start && has_valid_end, InvalidFrame::Snapshot)?;
     let offsets = entries.iter().map(|entry| entry.publication.offset);
-    ensure(offsets.clone().all(|offset| offset > *after && offset <= *top), Invalid::Copy)?;
-    let steps = offsets.clone().zip(offsets.skip(1)).all(|(one, next)| next == one + 1);
-    let bounds = *low <= *top && *after <= *top && *gap <= *top + 1;
-    ensure(steps && bounds, Invalid::Copy)
+    ensure(
+        offsets.clone().all(|offset| offset > *after && offset <= *top),
+        InvalidFrame::Snapshot,
+    )?;
+    let is_contiguous =
+        offsets.clone().zip(offsets.skip(1)).all(|(offset_before, next)| next == offset_before + 1);
+    let is_in_bounds = *low <= *top && *after <= *top && *gap <= *top + 1;
+    ensure(is_contiguous && is_in_bounds, InvalidFrame::Snapshot)
 }
 
-fn parted(sides: &SidesCopy, top: u64) -> Result<(), Invalid> {
-    let SidesCopy { epochs, names, gone, taken } = sides;
-    ensure(epochs.len() <= SIDES_MAX && names.len() <= SIDE_NAMES_MAX, Invalid::Copy)?;
-    ensure(gone.len() <= SIDES_MAX && taken.len() <= SIDES_MAX, Invalid::Copy)?;
-    ensure(gone.iter().all(|gone| gone.before <= top + 1), Invalid::Copy)?;
-    let counts = |at: &Position| known(at.epoch.epoch) && at.offset < COUNT_MAX;
-    let named = |name: &SideName| counts(&name.position) && name.operation.number < COUNT_MAX;
-    ensure(names.iter().all(named), Invalid::Count)?;
-    ensure(gone.iter().all(|gone| counts(&gone.last)), Invalid::Count)?;
-    let known_upto = |taken: &TakenEpoch| known(taken.epoch.epoch) && taken.upto < COUNT_MAX;
-    ensure(taken.iter().all(known_upto), Invalid::Count)?;
-    epochs.iter().try_for_each(|SideEpoch { epoch, side: Side { first, follows } }| {
-        ensure(known(epoch.epoch) && (1..COUNT_MAX).contains(first), Invalid::Count)?;
-        ensure(follows.as_ref().is_none_or(counts), Invalid::Count)?;
-        ensure(*first - 1 == follows.map_or(0, |follows| follows.offset), Invalid::Copy)
+fn check_forks(forks: &ForksSnapshot, top: u64) -> Result<(), InvalidFrame> {
+    let ForksSnapshot { epochs, aliases, truncated: dropped, merged: taken } = forks;
+    ensure(
+        epochs.len() <= FORKS_MAX && aliases.len() <= FORK_POSITIONS_MAX,
+        InvalidFrame::Snapshot,
+    )?;
+    ensure(dropped.len() <= FORKS_MAX && taken.len() <= FORKS_MAX, InvalidFrame::Snapshot)?;
+    ensure(dropped.iter().all(|dropped| dropped.gap_offset <= top + 1), InvalidFrame::Snapshot)?;
+    let is_in_range = |at: &Position| is_valid_epoch(at.epoch.epoch) && at.offset < COUNTER_MAX;
+    let is_valid_alias =
+        |alias: &ForkAlias| is_in_range(&alias.position) && alias.operation.number < COUNTER_MAX;
+    ensure(aliases.iter().all(is_valid_alias), InvalidFrame::OutOfRange)?;
+    ensure(dropped.iter().all(|dropped| is_in_range(&dropped.last)), InvalidFrame::OutOfRange)?;
+    let is_valid_epoch_range =
+        |taken: &MergedEpoch| is_valid_epoch(taken.epoch.epoch) && taken.up_to < COUNTER_MAX;
+    ensure(taken.iter().all(is_valid_epoch_range), InvalidFrame::OutOfRange)?;
+    epochs.iter().try_for_each(|ForkEpoch { epoch, start: ForkStart { first, follows } }| {
+        ensure(
+            is_valid_epoch(epoch.epoch) && (1..COUNTER_MAX).contains(first),
+            InvalidFrame::OutOfRange,
+        )?;
+        ensure(follows.as_ref().is_none_or(is_in_range), InvalidFrame::OutOfRange)?;
+        ensure(*first - 1 == follows.map_or(0, |follows| follows.offset), InvalidFrame::Snapshot)
     })
 }
 
@@ -346,32 +388,32 @@ mod tests {
 
     use crate::protocol::ids::{Incarnation, StreamEpoch};
     use crate::protocol::message::{OperationId, Publication};
-    use crate::protocol::peer::{EpochStart, SlotRange, Vanished};
+    use crate::protocol::peer::{EpochStart, FailedMember, SlotRange};
 
     fn range(first: u16, last: u16) -> RangeTerm {
         RangeTerm { slots: SlotRange { first: Slot(first), last: Slot(last) }, term: 1 }
     }
 
     #[test]
-    fn ranges_cost_no_more_than_the_slots_there_are() {
+    fn slot_ranges_are_limited_to_the_slots_of_the_cluster() {
         let prepare =
-            |slots| check(&PeerFrame::Prepare { claim: 1, attempt: 0, slots, live: None }, 64);
+            |slots| check(&PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: None }, 64);
         assert_eq!(prepare(vec![range(0, 63)]), Ok(()));
-        assert_eq!(prepare(vec![range(0, 64)]), Err(Invalid::Slot));
-        assert_eq!(prepare(vec![range(5, 4)]), Err(Invalid::Ranges));
-        assert_eq!(prepare(vec![range(0, 63); 2]), Err(Invalid::Ranges));
+        assert_eq!(prepare(vec![range(0, 64)]), Err(InvalidFrame::Slot));
+        assert_eq!(prepare(vec![range(5, 4)]), Err(InvalidFrame::Ranges));
+        assert_eq!(prepare(vec![range(0, 63); 2]), Err(InvalidFrame::Ranges));
         let term = vec![RangeTerm { term: u64::MAX, ..range(0, 1) }];
-        assert_eq!(prepare(term), Err(Invalid::Count));
+        assert_eq!(prepare(term), Err(InvalidFrame::OutOfRange));
     }
 
     #[test]
-    fn an_answer_names_no_more_nodes_than_there_can_be() {
-        let promise = |living: usize, gone: usize| {
-            let live = vec![Incarnation(1); living];
-            let vanished = vec![Vanished { node: Incarnation(2), ago_ms: 1 }; gone];
+    fn a_promise_that_lists_too_many_nodes_is_invalid() {
+        let promise = |live_count: usize, departed_count: usize| {
+            let live = vec![Incarnation(1); live_count];
+            let departed = vec![FailedMember { node: Incarnation(2), ago_ms: 1 }; departed_count];
             let (claim, attempt, part, last) = (1, 0, 0, true);
             let (rejected, digests, interest) = (vec![], vec![], vec![]);
-            let promise = ClaimAnswer {
+            let promise = ClaimResponse {
                 claim,
                 attempt,
                 part,
@@ -379,23 +421,23 @@ mod tests {
                 digests,
                 interest,
                 live,
-                vanished,
+                failed: departed,
                 last,
-                brief: None,
+                compact: None,
                 replica_sets: vec![],
             };
             check(&PeerFrame::Promise(promise), 64)
         };
-        assert_eq!(promise(LIVE_MAX, LIVE_MAX), Ok(()));
-        assert_eq!(promise(LIVE_MAX + 1, 0), Err(Invalid::Nodes));
-        assert_eq!(promise(0, LIVE_MAX + 1), Err(Invalid::Nodes));
+        assert_eq!(promise(NODES_MAX, NODES_MAX), Ok(()));
+        assert_eq!(promise(NODES_MAX + 1, 0), Err(InvalidFrame::Nodes));
+        assert_eq!(promise(0, NODES_MAX + 1), Err(InvalidFrame::Nodes));
     }
 
     #[test]
-    fn a_copy_that_contradicts_itself_is_dropped() {
+    fn an_inconsistent_snapshot_is_invalid() {
         let channel = Channel::parse("c").expect("a name");
         let slot = channel.slot(64);
-        let stream = StreamCopy {
+        let stream = StreamSnapshot {
             channel,
             options: ChannelOptions::default(),
             lineage: vec![],
@@ -405,36 +447,49 @@ mod tests {
             idle_ms: 0,
             after: 0,
             entries: vec![],
-            goes_on: false,
-            sides: SidesCopy::default(),
+            has_more: false,
+            forks: ForksSnapshot::default(),
             gap: 0,
         };
-        let copy = |stream| {
-            let (applied, streams, loose) = (vec![], vec![stream], vec![]);
+        let check_pulled = |stream| {
+            let (applied, streams, detached) = (vec![], vec![stream], vec![]);
             let (keys, users) = (vec![], vec![]);
-            let copies = vec![SlotCopy { slot, applied, streams, loose, keys, users, rare: None }];
+            let snapshots =
+                vec![SlotSnapshot { slot, applied, streams, detached, keys, users, extras: None }];
             let (claim, pull, number, last) = (0, 1, 1, true);
-            check(&PeerFrame::Pulled { claim, pull, number, copies, last }, 64)
+            check(&PeerFrame::Pulled { claim, pull, number, snapshots, last }, 64)
         };
-        assert_eq!(copy(stream.clone()), Err(Invalid::Copy));
-        assert_eq!(copy(StreamCopy { top: u64::MAX, ..stream.clone() }), Err(Invalid::Count));
+        assert_eq!(check_pulled(stream.clone()), Err(InvalidFrame::Snapshot));
+        assert_eq!(
+            check_pulled(StreamSnapshot { top: u64::MAX, ..stream.clone() }),
+            Err(InvalidFrame::OutOfRange)
+        );
 
         let start = |first| EpochStart { epoch: StreamEpoch::NONE, first };
-        let begun = StreamCopy { lineage: vec![start(1)], ..stream };
-        assert_eq!(copy(begun.clone()), Ok(()));
+        let started = StreamSnapshot { lineage: vec![start(1)], ..stream };
+        assert_eq!(check_pulled(started.clone()), Ok(()));
         for first in [0, 5, u64::MAX] {
             let lineage = vec![start(first)];
-            assert_eq!(copy(StreamCopy { lineage, ..begun.clone() }), Err(Invalid::Copy));
+            assert_eq!(
+                check_pulled(StreamSnapshot { lineage, ..started.clone() }),
+                Err(InvalidFrame::Snapshot)
+            );
         }
-        let entry = |offset| EntryCopy {
+        let entry = |offset| EntrySnapshot {
             publication: Publication { epoch: StreamEpoch::NONE, offset, message: Arc::default() },
             operation: OperationId { gateway: Incarnation(1), number: 1 },
             ttl_ms: 1,
         };
-        assert_eq!(copy(StreamCopy { entries: vec![entry(2), entry(3)], ..begun.clone() }), Ok(()));
+        assert_eq!(
+            check_pulled(StreamSnapshot { entries: vec![entry(2), entry(3)], ..started.clone() }),
+            Ok(())
+        );
         for offsets in [[1, 3], [3, 4], [u64::MAX, 1]] {
             let entries = offsets.map(entry).into();
-            assert_eq!(copy(StreamCopy { entries, ..begun.clone() }), Err(Invalid::Copy));
+            assert_eq!(
+                check_pulled(StreamSnapshot { entries, ..started.clone() }),
+                Err(InvalidFrame::Snapshot)
+            );
         }
     }
 }

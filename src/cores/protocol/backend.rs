@@ -7,12 +7,12 @@ use std::sync::Arc;
 use super::channel::Channel;
 use super::ids::{ClientId, Position, Slot};
 use super::message::Message;
-use super::peer::{Detail, WaitingEvent};
+use super::peer::{EventDetail, PendingEvent};
 use super::user::{Stamp, UserChange};
 
 /// The events that the backend wants. This must be the same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Wanted {
+pub struct EventFilter {
     /// Whether it is told when users come online or go offline.
     pub users: bool,
     /// Whether it is told of each connection of a user.
@@ -26,59 +26,65 @@ pub struct Wanted {
     pub members: Option<Arc<BTreeSet<String>>>,
 }
 
-impl Wanted {
+impl EventFilter {
+    /// Whether a stored event is of a kind that is reported.
+    pub fn includes_pending(&self, event: &PendingEvent) -> bool {
+        match event.detail.as_deref() {
+            None => self.includes_subject(&event.subject),
+            Some(EventDetail::Connection(_)) => self.connections,
+            Some(EventDetail::Publication { .. }) => self.includes_publications(&event.subject),
+        }
+    }
+
     /// Whether there are events about the user whose inbox this is, or about this channel or seat.
-    pub fn has(&self, subject: &Channel) -> bool {
+    pub fn includes_subject(&self, subject: &Channel) -> bool {
         if subject.inbox_user().is_some() {
             return self.users;
         }
-        if let Some((_, channel)) = subject.seated() {
-            return self.has_members(&channel);
+        if let Some((_, channel)) = subject.as_presence_entry() {
+            return self.includes_members(&channel);
         }
-        is_among(subject, self.namespaces.as_deref())
-    }
-
-    /// Whether a stored event is of a kind that the backend wants.
-    pub fn has_event(&self, event: &WaitingEvent) -> bool {
-        match event.detail.as_deref() {
-            None => self.has(&event.subject),
-            Some(Detail::Connection(_)) => self.connections,
-            Some(Detail::Publication { .. }) => self.has_publications(&event.subject),
-        }
+        is_in_namespaces(subject, self.namespaces.as_deref())
     }
 
     /// Whether there is an event about a change of the record that belongs to this inbox or channel.
-    pub fn has_change(&self, subject: &Channel, change: &UserChange) -> bool {
-        if change.is_of_connection() { self.connections } else { self.has(subject) }
+    pub fn includes_change(&self, subject: &Channel, change: &UserChange) -> bool {
+        if change.is_connection_change() {
+            self.connections
+        } else {
+            self.includes_subject(subject)
+        }
     }
 
     /// Whether there are events about the users who join and leave this channel.
-    pub fn has_members(&self, channel: &Channel) -> bool {
-        is_among(channel, self.members.as_deref())
+    pub fn includes_members(&self, channel: &Channel) -> bool {
+        is_in_namespaces(channel, self.members.as_deref())
     }
 
     /// Whether an event is one of these. Those that tell of a gap always are.
-    pub fn takes(&self, kind: &EventKind) -> bool {
+    pub fn matches(&self, kind: &EventKind) -> bool {
         match kind {
             EventKind::Online { .. } | EventKind::Offline { .. } => self.users,
             EventKind::Connected { .. } | EventKind::Disconnected { .. } => self.connections,
-            EventKind::Occupied { channel } | EventKind::Vacated { channel } => self.has(channel),
-            EventKind::Joined { channel, .. } | EventKind::Left { channel, .. } => {
-                self.has_members(channel)
+            EventKind::Occupied { channel } | EventKind::Vacated { channel } => {
+                self.includes_subject(channel)
             }
-            EventKind::Published { channel, .. } => self.has_publications(channel),
+            EventKind::Joined { channel, .. } | EventKind::Left { channel, .. } => {
+                self.includes_members(channel)
+            }
+            EventKind::Published { channel, .. } => self.includes_publications(channel),
             EventKind::Dropped { .. } => true,
         }
     }
 
     /// Whether there is an event about each publication to this channel.
-    pub fn has_publications(&self, channel: &Channel) -> bool {
-        is_among(channel, self.publications.as_deref())
+    pub fn includes_publications(&self, channel: &Channel) -> bool {
+        is_in_namespaces(channel, self.publications.as_deref())
     }
 }
 
 /// Whether a channel that belongs to no user is in one of these namespaces.
-fn is_among(channel: &Channel, namespaces: Option<&BTreeSet<String>>) -> bool {
+fn is_in_namespaces(channel: &Channel, namespaces: Option<&BTreeSet<String>>) -> bool {
     let Some(namespaces) = namespaces else { return false };
     channel.user().is_none() && namespaces.contains(channel.namespace().unwrap_or_default())
 }
@@ -166,27 +172,29 @@ pub enum EventKind {
 
 impl EventKind {
     /// The kind of an event that waits for the backend.
-    pub fn of(event: WaitingEvent) -> Self {
-        let WaitingEvent { subject: channel, came, detail, .. } = event;
-        if let Some((user, channel)) = channel.seated() {
+    pub fn from_pending(event: PendingEvent) -> Self {
+        let PendingEvent { subject: channel, is_present, detail, .. } = event;
+        if let Some((user, channel)) = channel.as_presence_entry() {
             let user = user.to_owned();
-            return if came {
+            return if is_present {
                 Self::Joined { channel, user }
             } else {
                 Self::Left { channel, user }
             };
         }
-        match (channel.inbox_owner(), detail.map(|detail| *detail)) {
-            (_, Some(Detail::Publication { position, message })) => {
+        match (channel.inbox_user_id(), detail.map(|detail| *detail)) {
+            (_, Some(EventDetail::Publication { position, message })) => {
                 Self::Published { channel, position, message }
             }
-            (Some(user), Some(Detail::Connection(client))) if came => {
+            (Some(user), Some(EventDetail::Connection(client))) if is_present => {
                 Self::Connected { user, client }
             }
-            (Some(user), Some(Detail::Connection(client))) => Self::Disconnected { user, client },
-            (Some(user), None) if came => Self::Online { user },
+            (Some(user), Some(EventDetail::Connection(client))) => {
+                Self::Disconnected { user, client }
+            }
+            (Some(user), None) if is_present => Self::Online { user },
             (Some(user), None) => Self::Offline { user },
-            (None, _) if came => Self::Occupied { channel },
+            (None, _) if is_present => Self::Occupied { channel },
             (None, _) => Self::Vacated { channel },
         }
     }
@@ -214,7 +222,7 @@ mod tests {
     use crate::protocol::ids::{Epoch, Incarnation};
 
     #[test]
-    fn ids_have_the_order_of_the_events() {
+    fn ids_sort_in_event_order() {
         let id = |term, owner, index| {
             let stamp = Stamp { epoch: Epoch { term, owner: Incarnation(owner) }, index };
             [Slot(7), Slot(16_383)].map(|slot| event_id(stamp, slot))
@@ -225,39 +233,40 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_say_of_which_channels_the_backend_is_told() {
+    fn namespaces_select_the_reported_channels() {
         let channel = |name| Channel::parse(name).expect("a name");
         let namespaces = ["chat".to_owned(), String::new()];
         let namespaces = Some(Arc::new(namespaces.into()));
-        let wanted = Wanted { users: true, namespaces, ..Wanted::default() };
-        for (name, told) in
+        let filter = EventFilter { users: true, namespaces, ..EventFilter::default() };
+        for (name, is_reported) in
             [("chat:a", true), ("a", true), ("game:a", false), ("#bob", true), ("@bob", false)]
         {
-            assert_eq!(wanted.has(&channel(name)), told, "{name}");
-            assert!(!Wanted::default().has(&channel(name)));
+            assert_eq!(filter.includes_subject(&channel(name)), is_reported, "{name}");
+            assert!(!EventFilter::default().includes_subject(&channel(name)));
         }
-        let publications = Wanted { publications: wanted.namespaces.clone(), ..Wanted::default() };
-        for (name, told) in [("chat:a#bob,eve", true), ("game:a", false), ("#bob", false)] {
-            assert_eq!(publications.has_publications(&channel(name)), told, "{name}");
+        let publications =
+            EventFilter { publications: filter.namespaces.clone(), ..EventFilter::default() };
+        for (name, is_reported) in [("chat:a#bob,eve", true), ("game:a", false), ("#bob", false)] {
+            assert_eq!(publications.includes_publications(&channel(name)), is_reported, "{name}");
         }
     }
 
     #[test]
-    fn events_name_users_as_their_tokens_do() {
+    fn events_contain_unescaped_user_ids() {
         let stamp = Stamp { epoch: Epoch::NONE, index: 1 };
-        let kind = |name, came, detail: Option<Detail>| {
+        let kind = |name, is_present, detail: Option<EventDetail>| {
             let (subject, detail) = (Channel::parse(name).expect("a name"), detail.map(Box::new));
-            EventKind::of(WaitingEvent { stamp, subject, came, ago_ms: 0, detail })
+            EventKind::from_pending(PendingEvent { stamp, subject, is_present, ago_ms: 0, detail })
         };
         let (user, client) = ("Ng, Alice".to_owned(), ClientId(7));
         let inbox = "#Ng&comma; Alice";
         assert_eq!(kind(inbox, true, None), EventKind::Online { user: user.clone() });
-        let left = kind(inbox, false, Some(Detail::Connection(client)));
+        let left = kind(inbox, false, Some(EventDetail::Connection(client)));
         assert_eq!(left, EventKind::Disconnected { user, client });
         let channel = Channel::parse("chat:a").expect("a name");
-        let (seat, user) = (channel.seat("a,b").expect("a seat"), "a,b".to_owned());
+        let (entry, user) = (channel.presence_entry("a,b").expect("a seat"), "a,b".to_owned());
         let left = EventKind::Left { channel: channel.clone(), user };
-        assert_eq!(kind(seat.as_str(), false, None), left);
+        assert_eq!(kind(entry.as_str(), false, None), left);
         assert_eq!(kind("chat:a", false, None), EventKind::Vacated { channel });
     }
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::ids::{Slot, checked_text};
+use super::ids::{Slot, impl_validated_string};
 
 /// Longest channel name in bytes, as in Centrifuge servers. A comma in a user id counts as one, however it is
 /// written.
 pub const CHANNEL_BYTES_MAX: usize = 255;
 
-/// Begins the name of a [seat](Channel::seat), and ends its user.
-const SEAT: char = '\u{1}';
+/// Begins the name of a [seat](Channel::presence_entry), and ends its user.
+const PRESENCE_MARKER: char = '\u{1}';
 
 /// Why a channel name is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -28,7 +28,7 @@ pub enum ChannelError {
 
 /// A channel's name: `name`, `namespace:name`, `name#user1,user2` (only for these users, who follow the last `#`),
 /// `#user` (that user's inbox) or `@user` (whether that user is connected). A comma in a user id is written `&comma;`:
-/// see [`in_name`].
+/// see [`escape_user_id`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Channel(Arc<str>);
@@ -36,7 +36,7 @@ pub struct Channel(Arc<str>);
 impl Channel {
     /// Checks a name from outside.
     pub fn parse(name: &str) -> Result<Self, ChannelError> {
-        match length(name) {
+        match counted_len(name) {
             0 => Err(ChannelError::Empty),
             n if n > CHANNEL_BYTES_MAX => Err(ChannelError::TooLong(n)),
             _ => Ok(Self(name.into())),
@@ -45,17 +45,17 @@ impl Channel {
 
     /// The inbox of a user.
     pub fn inbox(user: &str) -> Result<Self, ChannelError> {
-        Self::parse(&format!("#{}", in_name(user)))
+        Self::parse(&format!("#{}", escape_user_id(user)))
     }
 
     /// The name by which orders of the server API reach clients without a user. They have no inbox: nobody is
     /// subscribed to it.
-    pub fn of_anonymous() -> Self {
+    pub fn anonymous() -> Self {
         Self("#".into())
     }
 
-    /// Whether this is [`Channel::of_anonymous`].
-    pub fn is_of_anonymous(&self) -> bool {
+    /// Whether this is [`Channel::anonymous`].
+    pub fn is_anonymous(&self) -> bool {
         &*self.0 == "#"
     }
 
@@ -70,8 +70,8 @@ impl Channel {
     }
 
     /// The id of the user whose inbox this is, as the user's token has it.
-    pub fn inbox_owner(&self) -> Option<String> {
-        self.inbox_user().map(out_of_name)
+    pub fn inbox_user_id(&self) -> Option<String> {
+        self.inbox_user().map(unescape_user_id)
     }
 
     /// The user whose status this channel tells, if it is such a channel: `@user`.
@@ -85,21 +85,21 @@ impl Channel {
     }
 
     /// The channel of the user's status, for an inbox.
-    pub fn status_of_inbox(&self) -> Self {
+    pub fn to_status_channel(&self) -> Self {
         Self(format!("@{}", self.inbox_user().unwrap_or_default()).into())
     }
 
     /// The user's inbox, for a status channel.
-    pub fn inbox_of_status(&self) -> Self {
+    pub fn to_inbox(&self) -> Self {
         Self(format!("#{}", self.status_user().unwrap_or_default()).into())
     }
 
     /// Whether the name lets `user` use this channel: true unless it limits the users.
-    pub fn admits(&self, user: &str) -> bool {
+    pub fn allows_user(&self, user: &str) -> bool {
         if self.status_user().is_some() {
             return true;
         }
-        let user = in_name(user);
+        let user = escape_user_id(user);
         match (self.inbox_user(), self.0.rsplit_once('#')) {
             (Some(owner), _) => owner == user,
             (None, Some((_, users))) => {
@@ -111,14 +111,16 @@ impl Channel {
 
     /// The name under which the owner of this channel notes whether a user is in it. Nobody subscribes to a seat. `None`:
     /// the user has no id, or one that seats can't name.
-    pub fn seat(&self, user: &str) -> Option<Self> {
-        let can_be = !user.is_empty() && !user.contains(SEAT) && !self.0.starts_with(SEAT);
-        can_be.then(|| Self(format!("{SEAT}{user}{SEAT}{self}").into()))
+    pub fn presence_entry(&self, user: &str) -> Option<Self> {
+        let is_valid = !user.is_empty()
+            && !user.contains(PRESENCE_MARKER)
+            && !self.0.starts_with(PRESENCE_MARKER);
+        is_valid.then(|| Self(format!("{PRESENCE_MARKER}{user}{PRESENCE_MARKER}{self}").into()))
     }
 
     /// The user and the channel, if this is a seat.
-    pub fn seated(&self) -> Option<(&str, Self)> {
-        let (user, channel) = self.0.strip_prefix(SEAT)?.split_once(SEAT)?;
+    pub fn as_presence_entry(&self) -> Option<(&str, Self)> {
+        let (user, channel) = self.0.strip_prefix(PRESENCE_MARKER)?.split_once(PRESENCE_MARKER)?;
         Some((user, Self(channel.into())))
     }
 
@@ -127,82 +129,86 @@ impl Channel {
         if self.status_user().is_some() {
             return None;
         }
-        let plain = self.0.split_once('#').map_or(&*self.0, |(plain, _)| plain);
-        plain.split_once(':').map(|(namespace, _)| namespace)
+        let base_name = self.0.split_once('#').map_or(&*self.0, |(base_name, _)| base_name);
+        base_name.split_once(':').map(|(namespace, _)| namespace)
     }
 
     /// The text that gives the slot: the user id for an inbox or a status channel, else the name. A seat lies with its
     /// channel.
     pub fn key(&self) -> &str {
-        let seat = self.0.strip_prefix(SEAT).and_then(|seat| seat.split_once(SEAT));
-        seat.map_or_else(|| self.user().unwrap_or(&self.0), |(_, channel)| channel)
+        let entry = self
+            .0
+            .strip_prefix(PRESENCE_MARKER)
+            .and_then(|entry| entry.split_once(PRESENCE_MARKER));
+        entry.map_or_else(|| self.user().unwrap_or(&self.0), |(_, channel)| channel)
     }
 
     /// The slot in a cluster of `slots` slots.
     pub fn slot(&self, slots: u16) -> Slot {
-        Slot::of(self.key(), slots)
+        Slot::for_key(self.key(), slots)
     }
 }
 
-checked_text!(Channel, Channel::parse, ChannelError);
+impl_validated_string!(Channel, Channel::parse, ChannelError);
 
 /// The bytes of a name as people write it.
-fn length(name: &str) -> usize {
-    match name.strip_prefix(SEAT).and_then(|seat| seat.split_once(SEAT)) {
+fn counted_len(name: &str) -> usize {
+    match name.strip_prefix(PRESENCE_MARKER).and_then(|entry| entry.split_once(PRESENCE_MARKER)) {
         Some((user, channel)) if name.len() > CHANNEL_BYTES_MAX => {
-            unescaped_length(channel).max(user.len())
+            unescaped_len(channel).max(user.len())
         }
-        _ => unescaped_length(name),
+        _ => unescaped_len(name),
     }
 }
 
-fn unescaped_length(name: &str) -> usize {
+fn unescaped_len(name: &str) -> usize {
     if name.len() <= CHANNEL_BYTES_MAX || !name.contains(['#', '@']) {
         return name.len();
     }
-    let more =
-        |written: &str, byte: &str| name.matches(written).count() * (written.len() - byte.len());
-    name.len() - more("&comma;", ",") - more("&amp;", "&")
+    let escape_overhead = |escaped: &str, unescaped: &str| {
+        name.matches(escaped).count() * (escaped.len() - unescaped.len())
+    };
+    name.len() - escape_overhead("&comma;", ",") - escape_overhead("&amp;", "&")
 }
 
 /// A user id as it is written in channel names, where commas separate users: `Ng, Alice` becomes
 /// `Ng&comma; Alice`. Each id has its own spelling: `&comma;` itself becomes `&amp;comma;`, that becomes
 /// `&amp;amp;comma;`, and so on. All other ids stay as they are. Nodes without this rule take such a name for
 /// that of another user.
-pub fn in_name(user: &str) -> Cow<'_, str> {
+pub fn escape_user_id(user: &str) -> Cow<'_, str> {
     if !user.contains(',') && !user.contains("comma;") {
         return Cow::Borrowed(user);
     }
     let mut name = String::with_capacity(user.len() + 8);
-    for (at, letter) in user.char_indices() {
-        match letter {
+    for (index, character) in user.char_indices() {
+        match character {
             ',' => name.push_str("&comma;"),
-            '&' if user[at + 1..].trim_start_matches("amp;").starts_with("comma;") => {
+            '&' if user[index + 1..].trim_start_matches("amp;").starts_with("comma;") => {
                 name.push_str("&amp;");
             }
-            letter => name.push(letter),
+            character => name.push(character),
         }
     }
     Cow::Owned(name)
 }
 
-/// The user id that [`in_name`] writes so.
-fn out_of_name(name: &str) -> String {
+/// The user id that [`escape_user_id`] writes so.
+fn unescape_user_id(name: &str) -> String {
     let mut user = String::with_capacity(name.len());
     let mut rest = name;
-    while let Some(at) = rest.find('&') {
-        let (before, behind) = rest.split_at(at);
+    while let Some(index) = rest.find('&') {
+        let (before, after) = rest.split_at(index);
         user.push_str(before);
-        rest = match behind.strip_prefix("&comma;") {
+        rest = match after.strip_prefix("&comma;") {
             Some(rest) => {
                 user.push(',');
                 rest
             }
             None => {
                 user.push('&');
-                let written = behind.strip_prefix("&amp;");
+                let escaped = after.strip_prefix("&amp;");
                 let is_comma = |rest: &&str| rest.trim_start_matches("amp;").starts_with("comma;");
-                written.filter(is_comma).unwrap_or(&behind[1..])
+                escaped.filter(is_comma).unwrap_or(&after[1..])
             }
         };
     }
@@ -238,55 +244,57 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_inbox_lies_in_the_slot_of_its_user() {
+    fn an_inbox_is_in_the_slot_of_its_user() {
         let inbox = Channel::inbox("alice").expect("a short name");
         assert_eq!(inbox.key(), "alice");
         assert_eq!(inbox.inbox_user(), Some("alice"));
-        assert!(inbox.admits("alice") && !inbox.admits("bob") && !inbox.admits(""));
+        assert!(inbox.allows_user("alice") && !inbox.allows_user("bob") && !inbox.allows_user(""));
     }
 
     #[test]
-    fn a_status_lies_in_the_slot_of_its_user_and_is_for_others() {
+    fn a_status_channel_is_in_the_slot_of_its_user_and_allows_other_users() {
         let status = Channel::parse("@team:alice#1").expect("a short name");
         assert_eq!((status.status_user(), status.namespace()), (Some("team:alice#1"), None));
         let inbox = Channel::inbox("team:alice#1").expect("a short name");
-        assert_eq!((status.inbox_of_status(), inbox.status_of_inbox()), (inbox, status.clone()));
+        assert_eq!((status.to_inbox(), inbox.to_status_channel()), (inbox, status.clone()));
         assert_eq!(status.key(), "team:alice#1");
-        assert!(status.admits("bob"));
+        assert!(status.allows_user("bob"));
         assert_eq!(Channel::parse("@a,b").expect("a short name").status_user(), None);
     }
 
     #[test]
     fn nested_presence_prefixes_count_towards_the_length_limit() {
-        let name = format!("{SEAT}{SEAT}").repeat(1 << 20) + "a";
+        let name = format!("{PRESENCE_MARKER}{PRESENCE_MARKER}").repeat(1 << 20) + "a";
         assert!(matches!(Channel::parse(&name), Err(ChannelError::TooLong(_))));
     }
 
     #[test]
-    fn a_seat_lies_with_its_channel_and_names_both() {
+    fn a_presence_entry_is_in_the_slot_of_its_channel_and_encodes_user_and_channel() {
         let channel = Channel::parse(&format!("app:{}", "x".repeat(250))).expect("a short name");
         for user in ["7", "Ng, Alice", "a:b#c", &"u".repeat(254)] {
-            let seat = channel.seat(user).expect("a seat");
-            assert_eq!(seat.seated(), Some((user, channel.clone())));
-            assert_eq!(seat.slot(16_384), channel.slot(16_384));
-            assert_eq!((seat.user(), Channel::parse(seat.as_str())), (None, Ok(seat.clone())));
-            assert_eq!(seat.seat("8"), None);
+            let entry = channel.presence_entry(user).expect("a seat");
+            assert_eq!(entry.as_presence_entry(), Some((user, channel.clone())));
+            assert_eq!(entry.slot(16_384), channel.slot(16_384));
+            assert_eq!((entry.user(), Channel::parse(entry.as_str())), (None, Ok(entry.clone())));
+            assert_eq!(entry.presence_entry("8"), None);
         }
-        assert!(channel.seat("").is_none() && channel.seat("a\u{1}b").is_none());
-        assert_eq!(channel.seated(), None);
+        assert!(
+            channel.presence_entry("").is_none() && channel.presence_entry("a\u{1}b").is_none()
+        );
+        assert_eq!(channel.as_presence_entry(), None);
     }
 
     #[test]
-    fn user_limited_channels_admit_the_named() {
+    fn user_limited_channels_allow_only_the_listed_users() {
         let channel = Channel::parse("dm:x#a,b").expect("a short name");
-        assert!(channel.admits("a") && channel.admits("b") && !channel.admits("c"));
+        assert!(channel.allows_user("a") && channel.allows_user("b") && !channel.allows_user("c"));
         assert_eq!(channel.namespace(), Some("dm"));
         assert_eq!(channel.inbox_user(), None);
     }
 
     #[test]
-    fn users_follow_the_last_sign_except_in_an_inbox() {
-        for (name, admitted, others) in [
+    fn users_follow_the_last_hash_sign_except_in_an_inbox() {
+        for (name, allowed, others) in [
             ("room#1#42", "42", ["1", "1#42"]),
             ("room#1#7,42", "7", ["1", "1#7"]),
             ("#1#42", "1#42", ["42", "1"]),
@@ -294,8 +302,8 @@ mod tests {
             ("room#", "", ["", "room"]),
         ] {
             let channel = Channel::parse(name).expect("a short name");
-            assert_eq!(channel.admits(admitted), !admitted.is_empty(), "{admitted} in {name}");
-            assert!(!others.iter().any(|other| channel.admits(other)), "{name}");
+            assert_eq!(channel.allows_user(allowed), !allowed.is_empty(), "{allowed} in {name}");
+            assert!(!others.iter().any(|other| channel.allows_user(other)), "{name}");
         }
     }
 
@@ -310,12 +318,16 @@ mod tests {
         ] {
             let inbox = Channel::inbox(user).expect("a short name");
             assert_eq!(inbox.as_str(), name);
-            assert!(inbox.inbox_user().is_some() && inbox.admits(user));
-            assert_eq!(inbox.status_of_inbox().inbox_of_status(), inbox);
-            assert_eq!(inbox.inbox_owner().as_deref(), Some(user));
+            assert!(inbox.inbox_user().is_some() && inbox.allows_user(user));
+            assert_eq!(inbox.to_status_channel().to_inbox(), inbox);
+            assert_eq!(inbox.inbox_user_id().as_deref(), Some(user));
         }
         let channel = Channel::parse("dm#Ng&comma; Alice,Bob").expect("a short name");
-        assert!(channel.admits("Ng, Alice") && channel.admits("Bob") && !channel.admits("Ng"));
+        assert!(
+            channel.allows_user("Ng, Alice")
+                && channel.allows_user("Bob")
+                && !channel.allows_user("Ng")
+        );
     }
 
     proptest! {
@@ -325,9 +337,9 @@ mod tests {
                 parts.iter().map(|part| [",", "&", "amp;", "comma;", "a"][*part]).collect()
             };
             let (one, other) = (user(&parts), user(&others));
-            prop_assert_eq!(one == other, in_name(&one) == in_name(&other));
-            prop_assert!(!in_name(&one).contains(','));
-            prop_assert_eq!(out_of_name(&in_name(&one)), one);
+            prop_assert_eq!(one == other, escape_user_id(&one) == escape_user_id(&other));
+            prop_assert!(!escape_user_id(&one).contains(','));
+            prop_assert_eq!(unescape_user_id(&escape_user_id(&one)), one);
         }
     }
 

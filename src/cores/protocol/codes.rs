@@ -51,9 +51,9 @@ impl ErrorCode {
     }
 
     /// Whether SDKs retry by themselves.
-    pub fn temporary(self) -> bool {
-        let lacks = matches!(self, Self::NoMemory | Self::NoDisk | Self::NoReplica);
-        lacks || matches!(self, Self::Internal | Self::TooManyRequests)
+    pub fn is_temporary(self) -> bool {
+        let is_unavailable = matches!(self, Self::NoMemory | Self::NoDisk | Self::NoReplica);
+        is_unavailable || matches!(self, Self::Internal | Self::TooManyRequests)
     }
 }
 
@@ -61,7 +61,7 @@ crate::named_enum! {
     /// Why the server ended one subscription. Codes from 2500 make SDKs subscribe again.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     #[repr(u32)]
-    pub enum Unsubscribe,
+    pub enum UnsubscribeCode,
     /// The text on the wire.
     reason {
         /// The server or its API said so; the SDK stays unsubscribed.
@@ -73,7 +73,7 @@ crate::named_enum! {
     }
 }
 
-impl Unsubscribe {
+impl UnsubscribeCode {
     /// The number on the wire.
     pub fn code(self) -> u32 {
         self as u32
@@ -85,7 +85,7 @@ crate::named_enum! {
     /// unless the code is one from 3500 to 3999.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
     #[repr(u16)]
-    pub enum Disconnect,
+    pub enum DisconnectCode,
     /// The close reason.
     reason {
         /// The node is shutting down.
@@ -127,7 +127,7 @@ crate::named_enum! {
     }
 }
 
-impl Disconnect {
+impl DisconnectCode {
     /// The close code.
     pub fn code(self) -> u16 {
         self as u16
@@ -135,10 +135,10 @@ impl Disconnect {
 
     /// The close reason as it is sent: the reason of the code, and `why` unless that is empty. The JavaScript
     /// SDK follows advice in JSON rather than the code.
-    pub fn text(self, why: &str) -> String {
-        let reason = match why {
+    pub fn close_reason(self, detail: &str) -> String {
+        let reason = match detail {
             "" => self.reason().to_owned(),
-            why => format!("{}: {why}", self.reason()),
+            detail => format!("{}: {detail}", self.reason()),
         };
         match self {
             // SDKs of version 1 of the protocol don't know the codes, and would connect again and again.

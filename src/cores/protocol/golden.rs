@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::channel::{Channel, ChannelOptions};
 use super::codes::ErrorCode;
 use super::ids::{ClientId, Epoch, Incarnation, NodeId, Position, Slot, StreamEpoch};
 use super::link::{Accept, Hello, LinkFrame, Refusal, Refuse};
-use super::message::{ClientInfo, History, Message, OperationId, Publication, Recover};
+use super::message::{ClientInfo, HistoryQuery, Message, OperationId, Publication, Recover};
 use super::peer::*;
-use super::user::{Revoked, Stamp, Stamped, Status, UserChange, UserState};
-use frames::{link_frames, orders, ownership, refusals, requests};
+use super::user::{Stamp, StampedChange, Status, TokenRevocation, UserChange, UserState};
+use frames::{control_commands, link_frames, ownership, refusals, requests};
 use parts::*;
 
 const FRAMES: &str = concat!(
@@ -38,9 +38,11 @@ const FRAMES: &str = concat!(
 const LINK_FRAMES: &str = include_str!("../../../tests/golden/link-frames-1.txt");
 
 /// The name of a value in its file: the names of its enums, outermost first.
-fn name_of(value: &impl Debug) -> String {
-    let text = format!("{value:?}");
-    text.chars().take_while(|c| c.is_alphanumeric()).collect()
+fn name_of(bytes: &[u8]) -> String {
+    let name = rmp_serde::from_slice::<String>(bytes).ok();
+    let map = rmp_serde::from_slice::<BTreeMap<String, IgnoredAny>>(bytes).ok();
+    let variant = map.filter(|map| map.len() == 1).and_then(|map| map.into_keys().next());
+    name.or(variant).unwrap_or_else(|| "Refuse".to_owned())
 }
 
 /// The names of an enum's variants: serde lists them in its error about a variant that doesn't exist.
@@ -60,7 +62,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal digits");
+    let byte = |index| u8::from_str_radix(&text[index..index + 2], 16).expect("hexadecimal digits");
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
@@ -73,9 +75,9 @@ fn compare<T: PartialEq + Debug>(
     decode: impl Fn(&[u8]) -> T,
 ) {
     let lines: BTreeSet<&str> = golden.lines().filter(|line| !line.starts_with('#')).collect();
-    let wanted = |value: &T| format!("{} {}", name_of(value), hex(&encode(value)));
+    let expected_line = |value: &T| format!("{} {}", name_of(&encode(value)), hex(&encode(value)));
     let missing: Vec<String> =
-        values.iter().map(wanted).filter(|line| !lines.contains(&**line)).collect();
+        values.iter().map(expected_line).filter(|line| !lines.contains(&**line)).collect();
     assert!(
         missing.is_empty(),
         "not in the golden file. If these are new kinds, add them; else the bytes of a released \
@@ -85,53 +87,53 @@ fn compare<T: PartialEq + Debug>(
     for line in lines {
         let (name, bytes) = line.split_once(' ').expect("a name and bytes");
         let value = decode(&unhex(bytes));
-        assert_eq!(name_of(&value), name);
+        assert_eq!(name_of(&encode(&value)), name);
         assert!(values.contains(&value), "{name} is read as something else: {value:?}");
     }
 }
 
 /// Checks that every variant is in the encoded bytes, where MessagePack writes its name as a short text.
-fn assert_all_shown<T: DeserializeOwned + Debug>(encoded: &[Vec<u8>]) {
+fn assert_all_covered<T: DeserializeOwned + Debug>(encoded: &[Vec<u8>]) {
     for variant in variants::<T>() {
         let mut text = rmp_serde::to_vec(&variant).expect("a text");
         // A text of 32 bytes and more has a longer head; no name is that long.
         assert_eq!(text.len(), variant.len() + 1, "{variant}");
-        let shown = encoded.iter().any(|bytes| bytes.windows(text.len()).any(|w| w == text));
-        assert!(shown, "no golden frame shows {variant} of {}", std::any::type_name::<T>());
+        let covered = encoded.iter().any(|bytes| bytes.windows(text.len()).any(|w| w == text));
+        assert!(covered, "no golden frame shows {variant} of {}", std::any::type_name::<T>());
         text.clear();
     }
 }
 
-fn pack(value: &impl Serialize) -> Vec<u8> {
+fn to_msgpack(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("our own types")
 }
 
 #[test]
-fn frames_between_cores_are_those_of_released_versions() {
-    let frames = [requests(), orders(), ownership(), replicas::frames()].concat();
-    compare(&frames, FRAMES, pack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
-    let encoded: Vec<Vec<u8>> = frames.iter().map(pack).collect();
-    assert_all_shown::<PeerFrame>(&encoded);
-    assert_all_shown::<Body>(&encoded);
-    assert_all_shown::<Outcome>(&encoded);
-    assert_all_shown::<Query>(&encoded);
-    assert_all_shown::<Answer>(&encoded);
-    assert_all_shown::<Recover>(&encoded);
-    assert_all_shown::<Change>(&encoded);
-    assert_all_shown::<UserChange>(&encoded);
-    assert_all_shown::<UserState>(&encoded);
-    assert_all_shown::<Status>(&encoded);
-    assert_all_shown::<Revoked>(&encoded);
-    assert_all_shown::<Order>(&encoded);
-    assert_all_shown::<Act>(&encoded);
-    assert_all_shown::<Found>(&encoded);
-    assert_all_shown::<Detail>(&encoded);
-    assert_all_shown::<ErrorCode>(&encoded);
-    values::assert_shown(&encoded);
+fn peer_frames_match_released_versions() {
+    let frames = [requests(), control_commands(), ownership(), replicas::frames()].concat();
+    compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
+    let encoded: Vec<Vec<u8>> = frames.iter().map(to_msgpack).collect();
+    assert_all_covered::<PeerFrame>(&encoded);
+    assert_all_covered::<OperationBody>(&encoded);
+    assert_all_covered::<Outcome>(&encoded);
+    assert_all_covered::<Query>(&encoded);
+    assert_all_covered::<Response>(&encoded);
+    assert_all_covered::<Recover>(&encoded);
+    assert_all_covered::<Change>(&encoded);
+    assert_all_covered::<UserChange>(&encoded);
+    assert_all_covered::<UserState>(&encoded);
+    assert_all_covered::<Status>(&encoded);
+    assert_all_covered::<TokenRevocation>(&encoded);
+    assert_all_covered::<ControlCommand>(&encoded);
+    assert_all_covered::<ConnectionAction>(&encoded);
+    assert_all_covered::<ControlResult>(&encoded);
+    assert_all_covered::<EventDetail>(&encoded);
+    assert_all_covered::<ErrorCode>(&encoded);
+    values::assert_covered(&encoded);
 }
 
 #[test]
-fn frames_of_links_are_those_of_released_versions() {
+fn link_frames_match_released_versions() {
     let decode = |bytes: &[u8]| LinkFrame::decode(bytes).expect("a frame");
     let encode = |frame: &LinkFrame| frame.encode().expect("our own types");
     let (refused, links): (Vec<&str>, Vec<&str>) =
@@ -144,7 +146,7 @@ fn frames_of_links_are_those_of_released_versions() {
     let decode = |bytes: &[u8]| rmp_serde::from_slice::<Refuse>(bytes).expect("a refusal");
     compare(&refuses, &refused.join("\n"), encode, decode);
     let encoded: Vec<Vec<u8>> = refuses.iter().map(encode).collect();
-    assert_all_shown::<Refusal>(&encoded);
+    assert_all_covered::<Refusal>(&encoded);
     let encoded: Vec<Vec<u8>> = link_frames().iter().filter_map(|f| f.encode().ok()).collect();
-    assert_all_shown::<LinkFrame>(&encoded);
+    assert_all_covered::<LinkFrame>(&encoded);
 }

@@ -53,7 +53,7 @@ impl FromStr for NodeName {
 }
 
 /// Lets a type that holds a checked text be read from that text, and written as it.
-macro_rules! checked_text {
+macro_rules! impl_validated_string {
     ($name:ident, $read:path, $error:ty) => {
         impl TryFrom<String> for $name {
             type Error = $error;
@@ -81,9 +81,9 @@ macro_rules! checked_text {
         }
     };
 }
-pub(super) use checked_text;
+pub(super) use impl_validated_string;
 
-checked_text!(NodeName, NodeName::from_str, IdError);
+impl_validated_string!(NodeName, NodeName::from_str, IdError);
 
 macro_rules! hex_u128 {
     ($name:ident, $doc:literal) => {
@@ -144,7 +144,7 @@ hex_u128!(
 
 impl ClientId {
     /// No connection has this id: they are drawn at random.
-    pub const NOBODY: Self = Self(u128::MAX);
+    pub const INVALID: Self = Self(u128::MAX);
 }
 
 /// The digits of an id that is written as a UUID. Databases that keep it in a column for these give it back so.
@@ -182,12 +182,12 @@ pub struct Slot(pub u16);
 
 impl Slot {
     /// The slot of a key in a cluster of `slots` slots: `xxh3(key) mod slots`.
-    pub fn of(key: &str, slots: u16) -> Self {
-        Self::of_bytes(key.as_bytes(), slots)
+    pub fn for_key(key: &str, slots: u16) -> Self {
+        Self::for_bytes(key.as_bytes(), slots)
     }
 
     /// The same for a key that may be no text.
-    pub fn of_bytes(key: &[u8], slots: u16) -> Self {
+    pub fn for_bytes(key: &[u8], slots: u16) -> Self {
         Self((xxh3_64(key) % u64::from(slots.max(1))) as u16)
     }
 
@@ -208,7 +208,7 @@ pub struct Epoch {
 
 impl Epoch {
     /// The term, and a hash of the owner: each slot's history names many epochs.
-    pub fn short(self) -> (u64, u64) {
+    pub fn compact(self) -> (u64, u64) {
         (self.term, (self.owner.0 >> 64) as u64 ^ self.owner.0 as u64)
     }
 
@@ -273,14 +273,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stream_epoch_survives_text() {
+    fn stream_epoch_round_trips_through_a_string() {
         let epoch =
             StreamEpoch { epoch: Epoch { term: 300, owner: Incarnation(7 << 90) }, index: 17 };
         assert_eq!(epoch.to_string().parse(), Ok(epoch));
     }
 
     #[test]
-    fn foreign_epochs_are_errors_not_panics() {
+    fn malformed_epochs_are_errors_not_panics() {
         for text in ["", "xyz", "1.2", "1.2.3.4", "+1.2.00000000000000000000000000000003"] {
             assert!(text.parse::<StreamEpoch>().is_err(), "{text:?} was accepted");
         }
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn node_names_are_limited() {
+    fn invalid_node_names_are_refused() {
         assert!("eu-1.a_b".parse::<NodeName>().is_ok());
         for text in ["", "a b", "a/b", &"x".repeat(65)] {
             assert!(text.parse::<NodeName>().is_err(), "{text:?} was accepted");
@@ -309,6 +309,6 @@ mod tests {
 
     #[test]
     fn slots_of_keys_never_change() {
-        assert_eq!(Slot::of("alice", SLOTS_DEFAULT), Slot(5808));
+        assert_eq!(Slot::for_key("alice", SLOTS_DEFAULT), Slot(5808));
     }
 }

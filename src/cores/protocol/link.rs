@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::ids::{Incarnation, NodeId};
-use super::packed;
+use super::msgpack;
 
 /// The protocol's name in TLS. A change that no negotiation can bridge needs a new name.
 pub const ALPN: &[u8] = b"orbweb/1";
@@ -21,11 +21,11 @@ pub const PROTOCOL_MIN: u16 = 4;
 /// To add a frame, or a field to one:
 ///
 /// 1. If the released version speaks the present number, raise this constant.
-/// 2. Put a field last in its struct, as an `Option` that is left out if it is `None`, like `KeyCopy::position`. Put a
+/// 2. Put a field last in its struct, as an `Option` that is left out if it is `None`, like `KeySnapshot::position`. Put a
 ///    frame under the version that the constant names in `src/cores/protocol/peer.rs`, and handle it in
 ///    `Ownership::handle` or `Router::handle`.
 /// 3. Send it only to nodes that speak the new version: others close the link when they read a kind or a field that
-///    they don't know. `Outlook::has_older_nodes` says whether there are any, and `PeerFrame::downgrade` then removes
+///    they don't know. `ClusterState::has_older_nodes` says whether there are any, and `PeerFrame::downgrade` then removes
 ///    the new fields.
 /// 4. Check its content in `src/cores/ownership/validate.rs`.
 /// 5. Add a sample to `src/cores/protocol/golden/frames.rs`. The test prints its line for `tests/golden/frames-N.txt`,
@@ -122,7 +122,7 @@ pub enum CloseCode {
     /// Another link to the same node took its place.
     Replaced = 3,
     /// No complete hello came in time.
-    Late = 4,
+    HandshakeTimeout = 4,
     /// The closing node takes the other one for dead. If that one reads this, it is alive, and makes a new
     /// link.
     Dead = 5,
@@ -206,7 +206,8 @@ pub enum Refusal {
     AlreadyLinked,
     /// A node dialled itself.
     #[error("you are {0}, and so am I")]
-    Myself(Incarnation),
+    #[serde(rename = "Myself")]
+    SelfDial(Incarnation),
     /// A reason that this build doesn't know.
     #[error("{0}")]
     Other(String),
@@ -248,10 +249,10 @@ impl Refusal {
 
     /// Reads it from the close of a link.
     pub fn decode(reason: &[u8]) -> Self {
-        if let Ok(refuse) = packed::read::<Refuse>(reason) {
+        if let Ok(refuse) = msgpack::decode::<Refuse>(reason) {
             return refuse.reason;
         }
-        let text = packed::read::<RefuseText>(reason).map(|refuse| refuse.text);
+        let text = msgpack::decode::<RefuseText>(reason).map(|refuse| refuse.text);
         Self::Other(text.unwrap_or_else(|_| "no reason that could be read".to_owned()))
     }
 }
@@ -275,7 +276,7 @@ impl LinkFrame {
 
     /// Reads a frame; unknown fields are skipped, unknown kinds are errors that a reader may skip.
     pub fn decode(bytes: &[u8]) -> Result<Self, LinkFrameError> {
-        Ok(packed::read(bytes)?)
+        Ok(msgpack::decode(bytes)?)
     }
 }
 
@@ -286,7 +287,7 @@ impl fmt::Display for CloseCode {
             Self::Refused => "refused",
             Self::Invalid => "a frame broke a limit or could not be read",
             Self::Replaced => "another link took its place",
-            Self::Late => "no complete hello in time",
+            Self::HandshakeTimeout => "no complete hello in time",
             Self::Dead => "the other end is taken for dead",
         })
     }
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_survives_encoding() {
+    fn a_hello_round_trips() {
         let frame = LinkFrame::Hello(Box::new(hello()));
         assert_eq!(LinkFrame::decode(&frame.encode().unwrap()).unwrap(), frame);
     }
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_common_version_is_spoken() {
+    fn the_newest_common_version_is_negotiated() {
         assert_eq!(hello().common_version(2, 5), Some(3));
         assert_eq!(hello().common_version(1, 1), Some(1));
         assert_eq!(hello().common_version(4, 5), None);

@@ -13,9 +13,9 @@ pub const DATA_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of all tags of a publication together.
 pub const TAG_BYTES_MAX: usize = 4096;
 /// Most bytes that a publication takes in a frame beside its content: names, times, lengths.
-pub const PUBLICATION_BYTES: usize = 160;
+pub const PUBLICATION_OVERHEAD_BYTES: usize = 160;
 /// Further bytes of a client in a presence as JSON, which names its id twice.
-const LISTED_BYTES: usize = 100;
+const PRESENCE_OVERHEAD_BYTES: usize = 100;
 
 /// The client that published something or is present in a channel.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -32,13 +32,13 @@ pub struct ClientInfo {
 
 impl ClientInfo {
     /// Most bytes that it takes in a frame.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.user.len() + self.conn_info.len() + self.chan_info.len() + 48
     }
 
-    /// Bytes to reserve for an answer that lists these clients. See [`Publication::room_for`].
-    pub fn room_for(clients: &[Self]) -> usize {
-        clients.iter().map(|client| client.bytes() + LISTED_BYTES).sum()
+    /// Bytes to reserve for an answer that lists these clients. See [`Publication::reply_capacity`].
+    pub fn reply_capacity(clients: &[Self]) -> usize {
+        clients.iter().map(|client| client.size_bytes() + PRESENCE_OVERHEAD_BYTES).sum()
     }
 }
 
@@ -67,9 +67,9 @@ pub struct Message {
 
 impl Message {
     /// Bytes of its content.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         let tags = self.tags.iter().map(|(name, value)| name.len() + value.len() + 10);
-        self.data.len() + self.info.as_ref().map_or(0, ClientInfo::bytes) + tags.sum::<usize>()
+        self.data.len() + self.info.as_ref().map_or(0, ClientInfo::size_bytes) + tags.sum::<usize>()
     }
 }
 
@@ -86,14 +86,14 @@ pub struct Publication {
 
 impl Publication {
     /// Most bytes that it takes in a frame.
-    pub fn bytes(&self) -> usize {
-        self.message.bytes() + PUBLICATION_BYTES
+    pub fn size_bytes(&self) -> usize {
+        self.message.size_bytes() + PUBLICATION_OVERHEAD_BYTES
     }
 
     /// Bytes to reserve for an answer that lists these publications. A buffer that grows is copied several times, and the
     /// blocks that it leaves stay with the process for a moment.
-    pub fn room_for(publications: &[Self]) -> usize {
-        publications.iter().map(Self::bytes).sum()
+    pub fn reply_capacity(publications: &[Self]) -> usize {
+        publications.iter().map(Self::size_bytes).sum()
     }
 
     /// Its position in the stream.
@@ -117,7 +117,7 @@ pub enum Recover {
 
 /// Which part of a stream to read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-pub struct History {
+pub struct HistoryQuery {
     /// Most publications to return; 0 = only the position.
     pub limit: u32,
     /// Start behind this position (before it if reversed).

@@ -4,15 +4,15 @@ pub mod backend;
 pub mod channel;
 pub mod client;
 pub mod codes;
-pub mod contact;
 #[cfg(test)]
 mod golden;
 pub mod ids;
 pub mod link;
 pub mod message;
-pub mod packed;
+pub mod msgpack;
 pub mod payload;
 pub mod peer;
+pub mod reachability;
 pub mod time;
 pub mod user;
 pub mod value;

@@ -19,7 +19,7 @@ pub const NESTING_MAX: usize = 200;
 pub const DIGITS_MAX: usize = 640;
 
 /// Payloads that aren't JSON begin with this, and few others do.
-pub const MARK: &[u8] = b"\t\"";
+pub const BINARY_MARKER: &[u8] = b"\t\"";
 
 /// Why the parsers of some clients would refuse the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -43,7 +43,7 @@ pub enum Payload<'a> {
 
 impl Payload<'_> {
     /// The payload in the form in which nodes carry it.
-    pub fn carried(self) -> Result<Bytes, PayloadError> {
+    pub fn to_internal(self) -> Result<Bytes, PayloadError> {
         match self {
             Self::Json(json) => {
                 check(json.get())?;
@@ -51,7 +51,7 @@ impl Payload<'_> {
             }
             Self::Bytes(bytes) => match as_json(bytes) {
                 Some(json) => check(json).map(|()| Bytes::copy_from_slice(bytes)),
-                None => Ok(marked(bytes)),
+                None => Ok(encode_binary(bytes)),
             },
         }
     }
@@ -62,11 +62,11 @@ impl Payload<'_> {
 fn as_json(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
     serde_json::from_str::<&RawValue>(text).ok()?;
-    let marked = base64_of(bytes).is_some_and(|text| STANDARD.decode(text).is_ok());
-    (!marked).then_some(text)
+    let has_marker = base64_part(bytes).is_some_and(|text| STANDARD.decode(text).is_ok());
+    (!has_marker).then_some(text)
 }
 
-fn marked(bytes: &[u8]) -> Bytes {
+fn encode_binary(bytes: &[u8]) -> Bytes {
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4 + 3);
     text.push_str("\t\"");
     STANDARD.encode_string(bytes, &mut text);
@@ -75,16 +75,16 @@ fn marked(bytes: &[u8]) -> Bytes {
 }
 
 /// The text of a payload that looks marked.
-fn base64_of(carried: &[u8]) -> Option<&[u8]> {
-    carried.strip_prefix(MARK)?.strip_suffix(b"\"")
+fn base64_part(internal: &[u8]) -> Option<&[u8]> {
+    internal.strip_prefix(BINARY_MARKER)?.strip_suffix(b"\"")
 }
 
 /// Appends the bytes that were published.
-pub fn write_published(out: &mut Vec<u8>, carried: &[u8]) {
+pub fn write_original(out: &mut Vec<u8>, internal: &[u8]) {
     let start = out.len();
-    if base64_of(carried).is_none_or(|text| STANDARD.decode_vec(text, out).is_err()) {
+    if base64_part(internal).is_none_or(|text| STANDARD.decode_vec(text, out).is_err()) {
         out.truncate(start);
-        out.extend_from_slice(carried);
+        out.extend_from_slice(internal);
     }
 }
 
@@ -106,30 +106,30 @@ fn has_many_brackets(json: &[u8]) -> bool {
         return false;
     }
     // Each piece is short enough to count in a byte. So the compiler can compare many bytes at once.
-    let opening = |piece: &[u8]| piece.iter().map(|byte| u8::from(byte | 0x20 == b'{')).sum::<u8>();
-    json.chunks(128).map(|piece| usize::from(opening(piece))).sum::<usize>() > NESTING_MAX
+    let opening = |chunk: &[u8]| chunk.iter().map(|byte| u8::from(byte | 0x20 == b'{')).sum::<u8>();
+    json.chunks(128).map(|chunk| usize::from(opening(chunk))).sum::<usize>() > NESTING_MAX
 }
 
 /// Whether more than `DIGITS_MAX` digits stand in a row, in a text or not. It looks at every `DIGITS_MAX`th
 /// byte: a longer row covers one of them.
 fn has_many_digits(json: &[u8]) -> bool {
     let digit = |byte: &&u8| byte.is_ascii_digit();
-    (DIGITS_MAX..json.len()).step_by(DIGITS_MAX).any(|place| {
-        let (before, behind) = json.split_at(place);
-        let behind = behind.iter().take(DIGITS_MAX + 1).take_while(digit).count();
-        behind > 0 && behind + before.iter().rev().take_while(digit).count() > DIGITS_MAX
+    (DIGITS_MAX..json.len()).step_by(DIGITS_MAX).any(|offset| {
+        let (before, after) = json.split_at(offset);
+        let after = after.iter().take(DIGITS_MAX + 1).take_while(digit).count();
+        after > 0 && after + before.iter().rev().take_while(digit).count() > DIGITS_MAX
     })
 }
 
 /// Uses an index, which is a third faster here than an iterator.
 fn is_nested_too_deep(json: &[u8]) -> bool {
-    let (mut at, mut depth) = (0, 0_usize);
-    while at < json.len() {
-        match json[at] {
+    let (mut index, mut depth) = (0, 0_usize);
+    while index < json.len() {
+        match json[index] {
             b'"' => {
-                at += 1;
-                while at < json.len() && json[at] != b'"' {
-                    at += if json[at] == b'\\' { 2 } else { 1 };
+                index += 1;
+                while index < json.len() && json[index] != b'"' {
+                    index += if json[index] == b'\\' { 2 } else { 1 };
                 }
             }
             b'[' | b'{' if depth == NESTING_MAX => return true,
@@ -137,35 +137,35 @@ fn is_nested_too_deep(json: &[u8]) -> bool {
             b']' | b'}' => depth = depth.saturating_sub(1),
             _ => {}
         }
-        at += 1;
+        index += 1;
     }
     false
 }
 
 fn has_long_number(json: &[u8]) -> bool {
-    let (mut at, mut digits) = (0, 0);
-    while let Some(byte) = json.get(at) {
+    let (mut index, mut digits) = (0, 0);
+    while let Some(byte) = json.get(index) {
         digits = if byte.is_ascii_digit() { digits + 1 } else { 0 };
         if digits > DIGITS_MAX {
             return true;
         }
         if *byte == b'"' {
-            at = end_of_text(json, at).unwrap_or(json.len());
+            index = end_of_string(json, index).unwrap_or(json.len());
         }
-        at += 1;
+        index += 1;
     }
     false
 }
 
 /// The place of the closing quote of the text that begins at `start`. `None` if a line feed or the end comes
 /// first: no JSON text contains a line feed.
-pub(super) fn end_of_text(json: &[u8], start: usize) -> Option<usize> {
-    let mut at = start + 1;
+pub(super) fn end_of_string(json: &[u8], start: usize) -> Option<usize> {
+    let mut index = start + 1;
     loop {
-        at += json.get(at..)?.iter().position(|byte| matches!(byte, b'"' | b'\\' | b'\n'))?;
-        match json[at] {
-            b'"' => return Some(at),
-            b'\\' => at += 2,
+        index += json.get(index..)?.iter().position(|byte| matches!(byte, b'"' | b'\\' | b'\n'))?;
+        match json[index] {
+            b'"' => return Some(index),
+            b'\\' => index += 2,
             _ => return None,
         }
     }
@@ -180,37 +180,37 @@ mod tests {
     }
 
     fn from_bytes(bytes: &[u8]) -> (Bytes, Vec<u8>) {
-        let carried = Payload::Bytes(bytes).carried().expect("within the limits");
+        let internal = Payload::Bytes(bytes).to_internal().expect("within the limits");
         let mut published = b"before".to_vec();
-        write_published(&mut published, &carried);
+        write_original(&mut published, &internal);
         assert_eq!(published[..6], *b"before");
-        (carried, published.split_off(6))
+        (internal, published.split_off(6))
     }
 
     #[test]
-    fn bytes_that_are_json_travel_as_they_came() {
+    fn bytes_that_are_json_pass_through_unchanged() {
         for json in ["{\"a\": 1}", " [\n1 ]\n", "\t5", "\"aGk=\"", "\t\"a text\""] {
-            let (carried, published) = from_bytes(json.as_bytes());
-            assert_eq!(carried, json, "{json:?}");
+            let (internal, published) = from_bytes(json.as_bytes());
+            assert_eq!(internal, json, "{json:?}");
             assert_eq!(published, json.as_bytes());
         }
     }
 
     #[test]
-    fn other_bytes_are_a_text_for_json_clients() {
+    fn other_bytes_are_a_base64_string_for_json_clients() {
         for (bytes, text) in
             [(&b"hi"[..], "aGk="), (b"\xff\0\n", "/wAK"), (b"\t\"aGk=\"", "CSJhR2s9Ig==")]
         {
-            let (carried, published) = from_bytes(bytes);
-            assert_eq!(serde_json::from_slice::<String>(&carried).expect("JSON"), text);
+            let (internal, published) = from_bytes(bytes);
+            assert_eq!(serde_json::from_slice::<String>(&internal).expect("JSON"), text);
             assert_eq!(published, bytes);
         }
     }
 
     #[test]
-    fn json_clients_cannot_mark_a_payload() {
+    fn json_clients_cannot_set_the_binary_marker() {
         let json: &RawValue = serde_json::from_str("\t\"aGk=\"").expect("JSON");
-        assert_eq!(Payload::Json(json).carried().expect("short"), "\"aGk=\"");
+        assert_eq!(Payload::Json(json).to_internal().expect("short"), "\"aGk=\"");
     }
 
     proptest::proptest! {
@@ -218,13 +218,13 @@ mod tests {
         fn protobuf_clients_get_every_byte_and_json_clients_get_json(
             parts in proptest::collection::vec(0..12_usize, 0..12)
         ) {
-            let signs: [&[u8]; 12] = [
+            let fragments: [&[u8]; 12] = [
                 b"\t", b"\"", b"aGk=", b"1", b" ", b"\n", b"{", b"}", b"[", b"]", b"\xff", b"\\",
             ];
-            let bytes: Vec<u8> = parts.iter().flat_map(|part| signs[*part]).copied().collect();
-            let (carried, published) = from_bytes(&bytes);
+            let bytes: Vec<u8> = parts.iter().flat_map(|part| fragments[*part]).copied().collect();
+            let (internal, published) = from_bytes(&bytes);
             proptest::prop_assert_eq!(published, bytes);
-            proptest::prop_assert!(serde_json::from_slice::<&RawValue>(&carried).is_ok());
+            proptest::prop_assert!(serde_json::from_slice::<&RawValue>(&internal).is_ok());
         }
     }
 
@@ -237,14 +237,14 @@ mod tests {
     }
 
     #[test]
-    fn many_lists_side_by_side_and_brackets_in_texts_are_no_nesting() {
+    fn sibling_arrays_and_brackets_in_strings_do_not_count_as_nesting() {
         let wide = format!("[{}1]", "[],{},".repeat(1000));
         assert_eq!(check(&wide), Ok(()));
         assert_eq!(check(&format!("{{\"a\":\"\\\"{}\"}}", "[{".repeat(1000))), Ok(()));
     }
 
     #[test]
-    fn numbers_have_a_limit_wherever_they_stand() {
+    fn the_digit_limit_applies_at_any_offset() {
         for before in 0..700 {
             let payload = |digits| format!("[\"{}\",{}]", "x".repeat(before), "7".repeat(digits));
             assert_eq!(check(&payload(DIGITS_MAX)), Ok(()), "behind {before} letters");

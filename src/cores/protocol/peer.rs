@@ -3,15 +3,15 @@
 //! field.
 mod change;
 mod claim;
-mod copy;
+mod control;
 mod downgrade;
 mod event;
 mod interest;
 mod operation;
-mod order;
-mod question;
+mod query;
 mod replicas;
 mod slots;
+mod snapshot;
 mod value;
 
 use std::sync::Arc;
@@ -22,34 +22,37 @@ use serde::{Deserialize, Serialize};
 use super::channel::{Channel, ChannelOptions};
 use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use super::message::{ClientInfo, Message, Publication};
-use super::packed;
-pub use change::{Change, FollowedSlot, SlotTail, TailAck};
-pub use claim::{BriefAnswer, ClaimAnswer, Vanished};
-pub use copy::{
-    ChangeRange, DroppedSide, EntryCopy, EpochStart, FieldCopy, KeyCopy, LooseCopy,
-    LoosePublication, RareCopy, RecordsPart, Removal, RemovedCopy, Side, SideEpoch, SideName,
-    SidesCopy, SlotCopy, StreamCopy, TakenEpoch, UserCopy,
+use super::msgpack;
+pub use change::{Change, FollowRequest, SlotTail, TailAck};
+pub use claim::{ClaimResponse, CompactResponse, FailedMember};
+pub use control::{
+    ChannelSummary, ConnectionAction, ConnectionSelector, ControlCommand, ControlResult,
+    Subscription,
 };
-pub use event::{Detail, EventsCopy, PastEvents, WaitingEvent};
-pub use interest::{ChannelInterest, Mark, SlotInterest, Span};
-pub use operation::{Body, Operation, Outcome};
-pub use order::{Act, Found, FoundChannel, Order, Selection, Subscription};
-pub use question::{Answer, Attribute, Query, Subscribed};
+pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
+pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
+pub use operation::{Operation, OperationBody, Outcome};
+pub use query::{Attribute, Query, Response, Subscribed};
 pub use replicas::{KnownReplicaSet, Registration, ReplicaSet};
 pub use slots::{
-    ComparedSlot, HeldCopy, KeptSlot, RangeTerm, SlotDigest, SlotEpoch, SlotRange, SlotTerm,
+    AckedOrphan, FollowAck, RangeTerm, SlotComparison, SlotDigest, SlotEpoch, SlotRange, SlotTerm,
     SlotTops, StreamTop,
 };
+pub use snapshot::{
+    ChangeRange, DetachedPublication, DetachedSnapshot, EntrySnapshot, EpochStart, FieldSnapshot,
+    ForkAlias, ForkEpoch, ForkStart, ForksSnapshot, KeySnapshot, MergedEpoch, RecordsPart, Removal,
+    RemovalSnapshot, SlotSnapshot, SnapshotExtras, StreamSnapshot, TruncatedFork, UserSnapshot,
+};
 pub use value::{
-    ChangeLink, EpochChanges, ForgottenKey, HistoryOrigin, ReplyCopy, TablePart, TableVersion,
-    ValueCopy, ValueHistory, ValuesCopy,
+    ChangeLink, EpochChanges, HistoryOrigin, PurgedKey, ReplySnapshot, TablePart, TableVersion,
+    ValueHistory, ValueSnapshot, ValuesSnapshot,
 };
 
 /// Longest frame: an answer full of publications of the greatest length.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
-/// Stands for the fingerprint in a `DigestAnswer` that the gateway didn't ask for: the gateway lacks
+/// Stands for the fingerprint in a `DigestResponse` that the gateway didn't ask for: the gateway lacks
 /// something.
-pub const UNASKED: u64 = 0;
+pub const UNSOLICITED: u64 = 0;
 
 /// Which of a link's streams carries a frame; each is ordered in itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -81,7 +84,8 @@ pub enum PeerFrame {
     },
     /// A question: a read, a subscription, or a publication of the server API to a channel without history.
     /// The asker may send it again; a publication only if the receiver said that it isn't the owner.
-    Ask {
+    #[serde(rename = "Ask")]
+    Query {
         /// The asker's number for it.
         number: u64,
         /// The channel's slot.
@@ -117,7 +121,7 @@ pub enum PeerFrame {
         /// The interest.
         interest: SlotInterest,
         /// The span.
-        span: Span,
+        span: InterestSpan,
     },
 
     // To a gateway, on the data lane unless a comment says otherwise.
@@ -130,18 +134,19 @@ pub enum PeerFrame {
         /// The outcome.
         outcome: Outcome,
     },
-    /// The answer to an `Ask`. Long answers to reads use the bulk lane.
-    Answer {
+    /// The answer to an `Query`. Long answers to reads use the bulk lane.
+    #[serde(rename = "Answer")]
+    Response {
         /// The asker's number.
         number: u64,
         /// The answer.
-        answer: Answer,
+        response: Response,
     },
-    /// The receiver of an `Ask` doesn't own the slot.
+    /// The receiver of an `Query` doesn't own the slot.
     NotOwner {
         /// The asker's number.
         number: u64,
-        /// The owner, as the receiver of the `Ask` sees it.
+        /// The owner, as the receiver of the `Query` sees it.
         owner: Option<Incarnation>,
     },
     /// A publication of a stream.
@@ -173,7 +178,7 @@ pub enum PeerFrame {
         /// The client.
         info: ClientInfo,
         /// Whether it came.
-        here: bool,
+        joined: bool,
     },
     /// The subscriptions or the status of a user have changed: the gateway must ask for them.
     UserChanged {
@@ -183,16 +188,18 @@ pub enum PeerFrame {
         channel: Channel,
     },
     /// The stream that the gateway follows can't be continued.
-    Lost {
+    #[serde(rename = "Lost")]
+    StreamLost {
         /// The channel's slot.
         slot: Slot,
         /// The channel.
         channel: Channel,
     },
     /// The answer to a `Digest`, for each slot that the sender owns.
-    DigestAnswer {
+    #[serde(rename = "DigestAnswer")]
+    DigestResponse {
         /// One answer for each slot.
-        slots: Vec<ComparedSlot>,
+        slots: Vec<SlotComparison>,
     },
     /// The sender owns these slots: the receiver can send what waits for their owner. Owners tell this to all
     /// nodes that it may concern, on the data lane or the control lane.
@@ -201,7 +208,7 @@ pub enum PeerFrame {
         slots: Vec<RangeTerm>,
         /// Whether the slots belong to the receiver in the sender's view, so that the receiver can claim them
         /// back.
-        yours: bool,
+        is_preferred_owner: bool,
     },
 
     // Claims.
@@ -214,12 +221,12 @@ pub enum PeerFrame {
         attempt: u32,
         /// The slots, with the terms claimed.
         slots: Vec<RangeTerm>,
-        /// A hash of the live nodes that the claimant saw when it began. It allows a [`BriefAnswer`] (version 4).
+        /// A hash of the live nodes that the claimant saw when it began. It allows a [`CompactResponse`] (version 4).
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        live: Option<u64>,
+        live_hash: Option<u64>,
     },
     /// A part of the answer to `Prepare` (data lane).
-    Promise(ClaimAnswer),
+    Promise(ClaimResponse),
     /// Asks for what the sender lacks of these slots (control lane).
     Pull {
         /// The sender's number for its claim; 0 = the pull belongs to no claim.
@@ -238,7 +245,7 @@ pub enum PeerFrame {
         /// Counts the parts.
         number: u64,
         /// Copies of slots or parts of them.
-        copies: Vec<SlotCopy>,
+        snapshots: Vec<SlotSnapshot>,
         /// Whether this is the last part.
         last: bool,
     },
@@ -252,16 +259,18 @@ pub enum PeerFrame {
     },
 
     /// Fingerprints of what the sender holds of slots that it doesn't own (control lane).
-    Stray {
+    #[serde(rename = "Stray")]
+    OrphanReport {
         /// One for each slot.
         slots: Vec<SlotDigest>,
     },
 
     /// The sender owns these slots, and all nodes that must hold them have what the receiver reported
     /// (control lane).
-    Kept {
+    #[serde(rename = "Kept")]
+    OrphanAck {
         /// One answer for each slot.
-        slots: Vec<KeptSlot>,
+        slots: Vec<AckedOrphan>,
     },
 
     // Replication, between an owner and the nodes that hold copies.
@@ -284,12 +293,12 @@ pub enum PeerFrame {
     /// lane).
     Follow {
         /// One entry for each slot.
-        slots: Vec<FollowedSlot>,
+        slots: Vec<FollowRequest>,
     },
     /// The sender holds whole copies, as `Follow` asked (control lane).
     Followed {
         /// One answer for each slot.
-        slots: Vec<HeldCopy>,
+        slots: Vec<FollowAck>,
     },
     /// Asks whether the sender's epochs are still the highest that the receiver has promised (control lane).
     Confirm {
@@ -307,7 +316,8 @@ pub enum PeerFrame {
     },
     /// The receiver is joining. It now has whole copies of all slots of the sender that it will own or follow
     /// (control lane).
-    Covered,
+    #[serde(rename = "Covered")]
+    CaughtUp,
 
     // Status.
     /// Asks the receiver for its report on itself (control lane).
@@ -326,7 +336,8 @@ pub enum PeerFrame {
     // Version 2.
     /// Asks the receiver to answer once its connections of a user follow the user's record for one channel
     /// (data lane).
-    Heed {
+    #[serde(rename = "Heed")]
+    WaitApplied {
         /// The asker's number.
         number: u64,
         /// The user's inbox.
@@ -334,13 +345,15 @@ pub enum PeerFrame {
         /// The channel that the user was subscribed to or unsubscribed from.
         channel: Channel,
     },
-    /// The answer to `Heed`: they follow it now (data lane).
-    Heeded {
+    /// The answer to `WaitApplied`: they follow it now (data lane).
+    #[serde(rename = "Heeded")]
+    Applied {
         /// The asker's number.
         number: u64,
     },
     /// Brings commands that a client sent to another node than the one that holds its connection (data lane).
-    Carry {
+    #[serde(rename = "Carry")]
+    ForwardCommands {
         /// The sender's number.
         number: u64,
         /// The connection.
@@ -350,48 +363,52 @@ pub enum PeerFrame {
         /// The commands, as the client sent them.
         commands: Bytes,
     },
-    /// The answer to `Carry` (data lane).
-    Carried {
+    /// The answer to `ForwardCommands` (data lane).
+    #[serde(rename = "Carried")]
+    CommandsForwarded {
         /// The sender's number.
         number: u64,
         /// Whether the receiver has the connection and took the commands.
-        taken: bool,
+        accepted: bool,
     },
     /// Has the receiver do something at its connections, or tell something about them (data lane).
-    Order {
+    #[serde(rename = "Order")]
+    ControlCommand {
         /// The sender's number.
         number: u64,
         /// The order.
-        order: Arc<Order>,
+        command: Arc<ControlCommand>,
     },
-    /// The answer to `Order`: it is done (data lane).
-    Ordered {
+    /// The answer to `ControlCommand`: it is done (data lane).
+    #[serde(rename = "Ordered")]
+    ControlResult {
         /// The sender's number.
         number: u64,
         /// The connections or channels that it concerned.
-        found: Found,
+        result: ControlResult,
     },
     /// A letter between the parts of two nodes that serve applications of GatewayWorker (data lane).
     GatewayWorker {
         /// The letter. Only these parts read it.
-        letter: Bytes,
+        packet: Bytes,
     },
 
     // Version 3.
     /// Asks the receiver something for a person who looks at the cluster. The answer is an `Inspected` (control
     /// lane).
-    Question {
+    #[serde(rename = "Question")]
+    AdminQuery {
         /// The asker's number.
         number: u64,
         /// The question in JSON. A node that doesn't know it answers with `null`.
-        question: Bytes,
+        query: Bytes,
     },
 
     // Version 4.
     /// A letter between the buses of two nodes, which carry messages between processes (data lane).
     Bus {
         /// The letter. Only the buses read it.
-        letter: Bytes,
+        packet: Bytes,
     },
 
     // Version 5.
@@ -423,18 +440,18 @@ impl PeerFrame {
     /// Reads a frame.
     #[inline(never)]
     pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
-        packed::read(bytes)
+        msgpack::decode(bytes)
     }
 
     /// Whether it is for other parts of the node than the cores.
-    pub fn is_for_shells(&self) -> bool {
+    pub fn is_for_io_layer(&self) -> bool {
         matches!(
             self,
             Self::Inspect { .. }
                 | Self::Inspected { .. }
-                | Self::Question { .. }
-                | Self::Carry { .. }
-                | Self::Carried { .. }
+                | Self::AdminQuery { .. }
+                | Self::ForwardCommands { .. }
+                | Self::CommandsForwarded { .. }
                 | Self::GatewayWorker { .. }
                 | Self::Bus { .. }
         )

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 /// How long a gateway waits for an owner. Then it gives a request up and tells its client that it may try again, before
 /// SDKs stop waiting after 5 s.
-pub const GIVEN_UP_MS: u64 = 4_500;
+pub const OWNER_TIMEOUT_MS: u64 = 4_500;
 /// How long a request may wait for an owner; its sender has given up by then.
-pub const PARKED_MS: u64 = 5_000;
+pub const PARKED_TIMEOUT_MS: u64 = 5_000;
 
 /// Milliseconds on a clock that never goes back, and that also counts the time for which the machine was
 /// suspended. Compare them within one process only. Between nodes, a time travels as the milliseconds that
@@ -45,6 +45,6 @@ impl Sub<u64> for Millis {
 pub type WallClock = fn() -> Duration;
 
 /// The wall clock of the machine.
-pub fn wall() -> Duration {
+pub fn wall_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -1,6 +1,6 @@
 //! The record that the cluster keeps of a user beside the inbox, and its changes. For each field, a record
 //! holds the last change.
-mod revoked;
+mod revocation;
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use super::channel::Channel;
 use super::ids::{ClientId, Epoch};
-pub use revoked::{REVOCATIONS_MAX, Revoked, TOKEN_ID_BYTES_MAX, is_reserved};
+pub use revocation::{REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved};
 
 /// Bytes of an attribute's key: a name, not content.
 pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;
@@ -110,11 +110,12 @@ pub enum UserState {
 
     // Version 2.
     /// For an inbox whose user has revoked tokens.
-    Revoking {
+    #[serde(rename = "Revoking")]
+    WithRevocations {
         /// The channels that its user is subscribed to.
         channels: Vec<Channel>,
         /// The tokens that its connections may not have.
-        revoked: Vec<Revoked>,
+        revoked: Vec<TokenRevocation>,
     },
 }
 
@@ -122,20 +123,22 @@ impl UserState {
     /// For an inbox, the channels that its user is subscribed to.
     pub fn channels(&self) -> Option<&[Channel]> {
         match self {
-            Self::Subscriptions(channels) | Self::Revoking { channels, .. } => Some(channels),
+            Self::Subscriptions(channels) | Self::WithRevocations { channels, .. } => {
+                Some(channels)
+            }
             Self::None | Self::Status(_) => None,
         }
     }
 
     /// The tokens that the user's connections may not have.
-    pub fn revoked(&self) -> &[Revoked] {
-        if let Self::Revoking { revoked, .. } = self { revoked } else { &[] }
+    pub fn revoked(&self) -> &[TokenRevocation] {
+        if let Self::WithRevocations { revoked, .. } = self { revoked } else { &[] }
     }
 }
 
 /// The field that a change sets. The latest change of a field counts.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Field {
+pub enum RecordField {
     /// The subscription to a channel.
     Subscription(Channel),
     /// The attribute with this key.
@@ -148,7 +151,7 @@ pub enum Field {
 
 /// A change with its stamp.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct Stamped {
+pub struct StampedChange {
     /// When it was made.
     pub stamp: Stamp,
     /// The change.
@@ -157,7 +160,7 @@ pub struct Stamped {
 
 /// A key or value over its limit. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum UserLimit {
+pub enum UserLimitError {
     /// The length of the key.
     #[error("the key has {0} bytes; 1 to {ATTRIBUTE_KEY_BYTES_MAX} are allowed")]
     Key(usize),
@@ -171,21 +174,23 @@ pub enum UserLimit {
 
 impl UserChange {
     /// The field that it changes.
-    pub fn field(&self) -> Field {
+    pub fn field(&self) -> RecordField {
         match self {
             Self::Subscribe(channel) | Self::Unsubscribe(channel) => {
-                Field::Subscription(channel.clone())
+                RecordField::Subscription(channel.clone())
             }
-            Self::Set { key, .. } | Self::Delete { key } => Field::Attribute(key.clone()),
-            Self::Online | Self::Offline { .. } => Field::Status,
-            Self::Connected(client) | Self::Disconnected(client) => Field::Connection(*client),
+            Self::Set { key, .. } | Self::Delete { key } => RecordField::Attribute(key.clone()),
+            Self::Online | Self::Offline { .. } => RecordField::Status,
+            Self::Connected(client) | Self::Disconnected(client) => {
+                RecordField::Connection(*client)
+            }
         }
     }
 
     /// Whether it only records that something is gone.
     pub fn is_tombstone(&self) -> bool {
-        let ended = matches!(self, Self::Offline { .. } | Self::Disconnected(_));
-        ended || matches!(self, Self::Unsubscribe(_) | Self::Delete { .. })
+        let is_disconnect = matches!(self, Self::Offline { .. } | Self::Disconnected(_));
+        is_disconnect || matches!(self, Self::Unsubscribe(_) | Self::Delete { .. })
     }
 
     /// Whether it is about an attribute or a subscription. Holders remember which of these changes they have had; an
@@ -198,7 +203,7 @@ impl UserChange {
     }
 
     /// Whether it is about one connection.
-    pub fn is_of_connection(&self) -> bool {
+    pub fn is_connection_change(&self) -> bool {
         matches!(self, Self::Connected(_) | Self::Disconnected(_))
     }
 
@@ -219,25 +224,25 @@ impl UserChange {
 
     /// Whether a client or a caller may ask for it: keys and values are within their limits, and the key isn't
     /// one of the cluster's own.
-    pub fn check(&self) -> Result<(), UserLimit> {
+    pub fn check(&self) -> Result<(), UserLimitError> {
         match self {
             Self::Set { key, .. } | Self::Delete { key } if is_reserved(key) => {
-                Err(UserLimit::Reserved)
+                Err(UserLimitError::Reserved)
             }
-            _ => self.fits(),
+            _ => self.check_sizes(),
         }
     }
 
     /// Whether keys and values are within their limits.
-    pub fn fits(&self) -> Result<(), UserLimit> {
+    pub fn check_sizes(&self) -> Result<(), UserLimitError> {
         match self {
             Self::Set { key, .. } | Self::Delete { key }
                 if key.is_empty() || key.len() > ATTRIBUTE_KEY_BYTES_MAX =>
             {
-                Err(UserLimit::Key(key.len()))
+                Err(UserLimitError::Key(key.len()))
             }
             Self::Set { value, .. } if value.len() > ATTRIBUTE_VALUE_BYTES_MAX => {
-                Err(UserLimit::Value(value.len()))
+                Err(UserLimitError::Value(value.len()))
             }
             _ => Ok(()),
         }

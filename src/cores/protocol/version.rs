@@ -20,19 +20,19 @@ pub fn is_allowed(text: &str) -> bool {
 }
 
 /// The key for a version. Versions are only compared within one `epoch`, which must be [allowed](is_allowed).
-pub fn key_of(epoch: &str, number: u64) -> Arc<str> {
+pub fn version_key(epoch: &str, number: u64) -> Arc<str> {
     format!("{RESERVED}{epoch}{RESERVED}{number:0DIGITS$}").into()
 }
 
 /// The beginning that the keys of all versions of an epoch share; `None` if the key stands for no version.
-pub fn epoch_of(key: &str) -> Option<&str> {
+pub fn epoch_prefix(key: &str) -> Option<&str> {
     let end = key.len().checked_sub(DIGITS).filter(|_| is_version(key))?;
     key.get(..end)
 }
 
 /// The highest key that stands for the same as this one: for a version, that of the last one in its epoch.
-pub fn last_like(key: &Arc<str>) -> Arc<str> {
-    let last = epoch_of(key).map(|epoch| format!("{epoch}{:0DIGITS$}", u64::MAX).into());
+pub fn max_equivalent_key(key: &Arc<str>) -> Arc<str> {
+    let last = epoch_prefix(key).map(|epoch| format!("{epoch}{:0DIGITS$}", u64::MAX).into());
     last.unwrap_or_else(|| key.clone())
 }
 
@@ -41,15 +41,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_have_the_order_of_their_versions_and_epochs_are_apart() {
-        let versions = [0, 9, 10, u64::from(u32::MAX), u64::MAX].map(|number| key_of("a", number));
+    fn keys_sort_by_version_and_epochs_do_not_overlap() {
+        let versions =
+            [0, 9, 10, u64::from(u32::MAX), u64::MAX].map(|number| version_key("a", number));
         assert!(versions.is_sorted());
-        assert!(versions.iter().all(|key| last_like(key) == versions[4]));
+        assert!(versions.iter().all(|key| max_equivalent_key(key) == versions[4]));
         for other in ["", "a1", "b"] {
-            let other = key_of(other, 5);
+            let other = version_key(other, 5);
             assert!(!(&versions[0]..=&versions[4]).contains(&&other), "{other:?}");
         }
-        assert_eq!(&*last_like(&"order-7".into()), "order-7");
+        assert_eq!(&*max_equivalent_key(&"order-7".into()), "order-7");
         assert!(is_version(&versions[0]) && !is_version("order-7") && !is_allowed("a\0b"));
     }
 }

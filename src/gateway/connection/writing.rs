@@ -5,76 +5,76 @@ use bytes::Bytes;
 
 use super::Connection;
 use crate::gateway::backlog::{Backlog, Full, WRITE_BYTES_MAX};
-use crate::gateway::dialect::Farewell;
-use crate::gateway::later::Later;
+use crate::gateway::deferred::DeferredCommands;
+use crate::gateway::dialect::CloseReason;
 use crate::gateway::socket::Socket;
-use crate::gateway::stats::Count;
+use crate::gateway::stats::Counter;
 use crate::gateway::ws;
 use crate::protocol::client::Format;
-use crate::protocol::codes::Disconnect;
+use crate::protocol::codes::DisconnectCode;
 
 /// The state of a connection's backlog after writing.
 #[derive(PartialEq, Eq)]
 pub(in crate::gateway) enum WriteOutcome {
-    All,
+    Flushed,
     /// Everything, and nothing else waits for the client to read. That is so for nearly all clients after nearly every
     /// write.
-    AllAtOnce,
+    FlushedIdle,
     /// A part. Others have their turn before the rest.
-    Part,
+    Partial,
     SocketFull,
-    Gone,
+    Closed,
 }
 
 impl WriteOutcome {
     /// Whether nothing is left to write.
-    pub(in crate::gateway) fn is_all(&self) -> bool {
-        matches!(self, Self::All | Self::AllAtOnce)
+    pub(in crate::gateway) fn is_flushed(&self) -> bool {
+        matches!(self, Self::Flushed | Self::FlushedIdle)
     }
 }
 
 impl<S: Socket> Connection<S> {
     /// Writes what waits, as much as one turn allows.
     #[cfg_attr(mutants, inline(never))] // `.ci/instructions` counts it
-    pub(in crate::gateway) fn write(&mut self, bytes_out: &Count) -> WriteOutcome {
+    pub(in crate::gateway) fn write(&mut self, bytes_out: &Counter) -> WriteOutcome {
         let mut total = 0;
-        let end = loop {
+        let outcome = loop {
             if self.backlog.is_empty() {
-                break if self.has_read_all() {
-                    WriteOutcome::AllAtOnce
+                break if self.has_no_backpressure() {
+                    WriteOutcome::FlushedIdle
                 } else {
-                    WriteOutcome::All
+                    WriteOutcome::Flushed
                 };
             }
             match self.backlog.write_with(|frames| self.socket.try_write_vectored(frames)) {
-                Ok(0) => break WriteOutcome::Gone,
+                Ok(0) => break WriteOutcome::Closed,
                 Ok(written) => {
                     total += written;
                     self.backlog.advance(written);
-                    self.stuck = false;
+                    self.stalled = false;
                     if total >= WRITE_BYTES_MAX && !self.backlog.is_empty() {
-                        break WriteOutcome::Part;
+                        break WriteOutcome::Partial;
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     break WriteOutcome::SocketFull;
                 }
-                Err(_) => break WriteOutcome::Gone,
+                Err(_) => break WriteOutcome::Closed,
             }
         };
-        if self.closing && self.deaf && end.is_all() {
-            self.socket.end_writing();
+        if self.closing && self.discard_input && outcome.is_flushed() {
+            self.socket.shutdown_write();
         }
         bytes_out.add(total as u64);
-        end
+        outcome
     }
 }
 
 impl<S> Connection<S> {
     /// The backlog for deliveries. If the connect reply is still to come, they wait for it.
-    pub(in crate::gateway) fn frames(&mut self) -> &mut Backlog {
-        match &mut self.held {
-            Some(held) => &mut held.frames,
+    pub(in crate::gateway) fn delivery_backlog(&mut self) -> &mut Backlog {
+        match &mut self.pre_connect {
+            Some(buffer) => &mut buffer.frames,
             None => &mut self.backlog,
         }
     }
@@ -83,55 +83,62 @@ impl<S> Connection<S> {
     pub(in crate::gateway) fn try_push_replies(
         &mut self,
         mut replies: &[u8],
-        ends: Vec<(usize, Bytes)>,
+        shared_tails: Vec<(usize, Bytes)>,
     ) -> Result<(), Full> {
         let Self { wire, backlog, .. } = self;
-        let whole = replies.len();
-        for (at, end) in ends {
-            let (beginning, behind) = replies.split_at(at - (whole - replies.len()));
-            backlog.try_push_long_reply(wire.begin(beginning, end.len()), end, wire.behind())?;
+        let total_len = replies.len();
+        for (at, tail) in shared_tails {
+            let (head, rest) = replies.split_at(at - (total_len - replies.len()));
+            backlog.try_push_shared_reply(
+                wire.frame_head(head, tail.len()),
+                tail,
+                wire.trailer(),
+            )?;
             // Line feeds join messages of JSON in one frame, but here another frame begins.
-            let joint = behind.strip_prefix(b"\n").filter(|_| wire.format() == Format::Json);
-            replies = joint.unwrap_or(behind);
+            let stripped = rest.strip_prefix(b"\n").filter(|_| wire.format() == Format::Json);
+            replies = stripped.unwrap_or(rest);
         }
         if replies.is_empty() { Ok(()) } else { backlog.try_push_reply(wire.frames(replies)) }
     }
 
     /// Tells an `EventSource` its place in its channels behind what it has been sent. Returns whether that must wait.
-    pub(in crate::gateway) fn tell_place(&mut self, now: u64) -> bool {
+    pub(in crate::gateway) fn send_cursor(&mut self, now: u64) -> bool {
         let open = self.session.is_connected() && !self.closing;
-        let Some(bookmark) = self.session.bookmark.as_mut().filter(|_| open) else { return false };
+        let Some(sse_cursor) = self.session.sse_cursor.as_mut().filter(|_| open) else {
+            return false;
+        };
         // Without room for it, the client gets some publications again.
-        let told = bookmark.event(now).map(|event| self.backlog.try_push_reply(event));
-        told.is_none() && bookmark.is_untold()
+        let pushed = sse_cursor.take_event(now).map(|event| self.backlog.try_push_reply(event));
+        pushed.is_none() && sse_cursor.is_dirty()
     }
 
     /// Closes with a code of the protocol, behind the messages that wait. A slow client gets only the rest of a frame
     /// that was begun. `end`: the tick until which it may answer.
-    pub(in crate::gateway) fn close(&mut self, code: u16, reason: &str, end: u64) {
-        let slow = code == Disconnect::Slow.code();
+    pub(in crate::gateway) fn close(&mut self, code: u16, reason: &str, deadline: u64) {
+        let slow = code == DisconnectCode::Slow.code();
         if !slow {
             // It comes back to another node, and must know what it has.
-            self.tell_place(end);
+            self.send_cursor(deadline);
         }
         self.closing = true;
-        self.held = None;
-        self.later = Later::default();
-        self.due.end = end;
+        self.pre_connect = None;
+        self.deferred = DeferredCommands::default();
+        self.deadlines.close = deadline;
         let frame = match &self.session.dialect {
             None => self.wire.close(code, reason),
             Some(dialect) => {
-                let (told, code) = dialect.close(&Farewell { code, reason: reason.to_owned() });
-                let told = if told.is_empty() { Bytes::new() } else { ws::text(&told) };
-                [told, ws::close(code, reason)].concat().into()
+                let (message, code) =
+                    dialect.encode_close(&CloseReason { code, reason: reason.to_owned() });
+                let message = if message.is_empty() { Bytes::new() } else { ws::text(&message) };
+                [message, ws::close(code, reason)].concat().into()
             }
         };
         if slow || self.backlog.try_push_reply(frame.clone()).is_err() {
-            self.backlog.cut_short(frame);
+            self.backlog.replace_with_final(frame);
         }
     }
 
-    fn has_read_all(&self) -> bool {
-        self.reader.is_some() && self.reads.is_none() && self.backlog.counted == 0
+    fn has_no_backpressure(&self) -> bool {
+        self.reader.is_some() && self.large_reads.is_none() && self.backlog.accounted == 0
     }
 }

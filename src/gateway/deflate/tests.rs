@@ -4,9 +4,9 @@ use proptest::prelude::*;
 use super::*;
 
 /// The payload of the frame that is made of a message; `None` if it isn't packed.
-fn packed(message: &[u8]) -> Option<Vec<u8>> {
-    pack_from(0);
-    let frame = pack(true, message)?;
+fn compressed_payload(message: &[u8]) -> Option<Vec<u8>> {
+    set_compression_threshold(0);
+    let frame = compress_frame(true, message)?;
     assert_eq!(frame[0], 0xc1, "a whole text message that is packed");
     let header = match frame[1] {
         126 => 4,
@@ -17,8 +17,8 @@ fn packed(message: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn the_examples_of_the_rfc_are_unpacked() {
-    let hello = |packed: &[u8]| unpack(packed, 100).expect("a packed message");
+fn the_examples_of_the_rfc_are_decompressed() {
+    let hello = |compressed: &[u8]| decompress_message(compressed, 100).expect("a packed message");
     let cases: [&[u8]; 4] = [
         &[0xf2, 0x48, 0xcd, 0xc9, 0xc9, 0x07, 0x00],
         // Not packed at all.
@@ -35,50 +35,50 @@ fn the_examples_of_the_rfc_are_unpacked() {
 }
 
 #[test]
-fn a_message_that_would_grow_too_long_is_refused_before_it_does() {
-    let bomb = packed(&vec![b' '; 100_000]).expect("a short message");
+fn a_decompression_bomb_is_refused_at_the_size_limit() {
+    let bomb = compressed_payload(&vec![b' '; 100_000]).expect("a short message");
     assert!(bomb.len() < 1_000, "{} bytes", bomb.len());
-    assert_eq!(unpack(&bomb, 100_000).expect("the most allowed").len(), 100_000);
-    assert_eq!(unpack(&bomb, 99_999), Err(WsError::TooBig));
+    assert_eq!(decompress_message(&bomb, 100_000).expect("the most allowed").len(), 100_000);
+    assert_eq!(decompress_message(&bomb, 99_999), Err(WsError::TooBig));
 }
 
 #[test]
-fn a_message_of_blocks_without_content_is_refused_at_once() {
+fn a_message_of_many_empty_blocks_is_refused_early() {
     // Four blocks of ten bits, and a stream that ends.
     for blocks in [&[0x02, 0x08, 0x20, 0x80, 0x00][..], &[0x03, 0x00]] {
         let few = blocks.repeat(10);
-        assert_eq!(unpack(&few, 100).as_deref(), Ok(&[][..]));
+        assert_eq!(decompress_message(&few, 100).as_deref(), Ok(&[][..]));
         let many = blocks.repeat(100);
-        assert!(matches!(unpack(&many, 100), Err(WsError::Framing(_))));
+        assert!(matches!(decompress_message(&many, 100), Err(WsError::Framing(_))));
     }
 }
 
 #[test]
-fn each_message_is_packed_on_its_own() {
+fn each_message_is_compressed_independently() {
     let text = br#"{"push":{"channel":"chat:lobby","pub":{"data":{"text":"Hello, Hello, Hello, Hello"}}}}"#;
-    assert_eq!(pack(true, text), None, "shorter than messages that are packed");
-    pack_from(0);
-    let first = pack(true, text).expect("a shorter message");
+    assert_eq!(compress_frame(true, text), None, "shorter than messages that are packed");
+    set_compression_threshold(0);
+    let first = compress_frame(true, text).expect("a shorter message");
     assert!(first.len() < text.len());
-    assert_eq!(Some(first), pack(true, text));
-    assert_eq!(pack(true, b"no room"), None, "shorter as it is");
+    assert_eq!(Some(first), compress_frame(true, text));
+    assert_eq!(compress_frame(true, b"no room"), None, "shorter as it is");
 }
 
 #[test]
-fn offers_that_this_node_can_meet_are_accepted() {
-    let plain = Some(ANSWER.to_owned());
+fn supported_offers_are_accepted() {
+    let default_response = Some(RESPONSE.to_owned());
     let cases = [
-        ("permessage-deflate", plain.clone()),
-        ("permessage-deflate; client_max_window_bits", plain.clone()),
+        ("permessage-deflate", default_response.clone()),
+        ("permessage-deflate; client_max_window_bits", default_response.clone()),
         (
             "Permessage-Deflate;client_max_window_bits = \"10\" ; server_no_context_takeover",
-            plain.clone(),
+            default_response.clone(),
         ),
-        ("x-webkit-deflate-frame, permessage-deflate", plain.clone()),
-        ("permessage-deflate; server_max_window_bits=10, permessage-deflate", plain),
+        ("x-webkit-deflate-frame, permessage-deflate", default_response.clone()),
+        ("permessage-deflate; server_max_window_bits=10, permessage-deflate", default_response),
         (
             "permessage-deflate; server_max_window_bits=15",
-            Some(format!("{ANSWER}; server_max_window_bits=15")),
+            Some(format!("{RESPONSE}; server_max_window_bits=15")),
         ),
         ("", None),
         ("permessage-deflate; server_max_window_bits=10", None),
@@ -87,8 +87,8 @@ fn offers_that_this_node_can_meet_are_accepted() {
         ("permessage-deflate; client_max_window_bits; client_max_window_bits", None),
         ("permessage-deflate; level=9", None),
     ];
-    for (offers, answer) in cases {
-        assert_eq!(negotiate(offers), answer, "{offers}");
+    for (offers, response) in cases {
+        assert_eq!(negotiate(offers), response, "{offers}");
     }
 }
 
@@ -96,18 +96,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_packed_comes_out_again(pattern in prop::collection::vec(any::<u8>(), 1..300), times in 3..400usize) {
+    fn compression_round_trips(pattern in prop::collection::vec(any::<u8>(), 1..300), times in 3..400usize) {
         let payload = pattern.repeat(times);
-        if let Some(packed) = packed(&payload) {
-            let unpacked = unpack(&packed, payload.len()).expect("ours");
-            prop_assert!(unpacked == payload);
+        if let Some(compressed) = compressed_payload(&payload) {
+            let decompressed = decompress_message(&compressed, payload.len()).expect("ours");
+            prop_assert!(decompressed == payload);
         }
     }
 
     #[test]
-    fn noise_is_refused_or_short(noise in prop::collection::vec(any::<u8>(), 0..2000)) {
-        if let Ok(unpacked) = unpack(&noise, 10_000) {
-            prop_assert!(unpacked.len() <= 10_000);
+    fn random_input_is_refused_or_within_the_limit(noise in prop::collection::vec(any::<u8>(), 0..2000)) {
+        if let Ok(decompressed) = decompress_message(&noise, 10_000) {
+            prop_assert!(decompressed.len() <= 10_000);
         }
     }
 }

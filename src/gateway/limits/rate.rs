@@ -3,36 +3,36 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A burst may have as much as the rate allows in so many seconds.
 const BURST_SECONDS: u64 = 2;
-const SECOND: u64 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// How often something happened lately. The number is a time in nanoseconds: by then, all of it would have
 /// happened if it had come evenly.
 #[derive(Debug, Default)]
-pub(super) struct Rate(AtomicU64);
+pub(super) struct RateLimiter(AtomicU64);
 
-impl Rate {
+impl RateLimiter {
     /// Counts one; false = there were too many. 0 a second = no limit.
-    pub(super) fn take(&self, now: u64, per_second: u32) -> bool {
+    pub(super) fn try_acquire(&self, now: u64, per_second: u32) -> bool {
         if per_second == 0 {
             return true;
         }
-        let pause = SECOND / u64::from(per_second);
-        let latest = now + BURST_SECONDS * SECOND;
-        let next = |at: u64| Some(at.max(now) + pause).filter(|next| *next <= latest);
+        let interval = NANOS_PER_SECOND / u64::from(per_second);
+        let latest = now + BURST_SECONDS * NANOS_PER_SECOND;
+        let next = |at: u64| Some(at.max(now) + interval).filter(|next| *next <= latest);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 
     /// Whether a new rate would allow no more than this one.
-    pub(super) fn is_rested(&self, now: u64) -> bool {
+    pub(super) fn is_refilled(&self, now: u64) -> bool {
         self.0.load(Ordering::Relaxed) <= now
     }
 }
 
 /// Commands and publications that come in.
 #[derive(Debug, Default)]
-pub(super) struct Rates {
-    pub(super) commands: Rate,
-    pub(super) publications: Rate,
+pub(super) struct TrafficLimiters {
+    pub(super) commands: RateLimiter,
+    pub(super) publications: RateLimiter,
 }
 
 #[cfg(test)]
@@ -40,20 +40,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_seconds_may_come_at_once_and_then_the_rate_holds() {
-        let rate = Rate::default();
-        let taken = |now| (0..).take_while(|_| rate.take(now, 10)).count();
-        assert_eq!(taken(SECOND), 20);
-        assert!(!rate.is_rested(SECOND));
-        assert_eq!(taken(2 * SECOND), 10);
-        assert!(rate.is_rested(4 * SECOND));
-        assert_eq!(taken(100 * SECOND), 20, "an idle time isn't saved up");
+    fn a_burst_of_two_seconds_is_allowed_and_then_the_rate_applies() {
+        let limiter = RateLimiter::default();
+        let taken = |now| (0..).take_while(|_| limiter.try_acquire(now, 10)).count();
+        assert_eq!(taken(NANOS_PER_SECOND), 20);
+        assert!(!limiter.is_refilled(NANOS_PER_SECOND));
+        assert_eq!(taken(2 * NANOS_PER_SECOND), 10);
+        assert!(limiter.is_refilled(4 * NANOS_PER_SECOND));
+        assert_eq!(taken(100 * NANOS_PER_SECOND), 20, "an idle time isn't saved up");
     }
 
     #[test]
-    fn one_a_second_is_one_a_second() {
-        let rate = Rate::default();
-        let taken = (0..100).filter(|tenth| rate.take(tenth * SECOND / 10, 1)).count();
+    fn a_rate_of_one_per_second_is_exact() {
+        let limiter = RateLimiter::default();
+        let taken =
+            (0..100).filter(|tenth| limiter.try_acquire(tenth * NANOS_PER_SECOND / 10, 1)).count();
         assert_eq!(taken, 11, "two at once, then nine in nine seconds");
     }
 }

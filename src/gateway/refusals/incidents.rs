@@ -11,9 +11,9 @@ use crate::tasks::lock;
 /// Incidents that a node keeps, of all users together: at most some 500 KB.
 const INCIDENTS_MAX: usize = 1_000;
 /// Incidents of one user in an answer.
-const TOLD_MAX: usize = 5;
+const PER_USER_MAX: usize = 5;
 /// A client that repeats a mistake makes one incident, if it is among so many of the latest.
-const REPEATED_AMONG: usize = 32;
+const DEDUP_WINDOW: usize = 32;
 /// Longest text in bytes: clients write parts of it.
 const TEXT_BYTES_MAX: usize = 300;
 
@@ -30,48 +30,50 @@ pub struct Incident {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Incidents(Mutex<VecDeque<NotedIncident>>);
+pub(super) struct Incidents(Mutex<VecDeque<IncidentRecord>>);
 
 #[derive(Debug)]
-struct NotedIncident {
+struct IncidentRecord {
     user: Box<str>,
-    last: Instant,
+    last_at: Instant,
     times: u64,
     text: String,
 }
 
 impl Incidents {
     /// Notes what this node did to a client of the user. Clients without a user aren't noted.
-    pub(super) fn note(&self, user: &str, mut text: String) {
+    pub(super) fn record(&self, user: &str, mut text: String) {
         if user.is_empty() {
             return;
         }
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-        let last = Instant::now();
+        let last_at = Instant::now();
         let mut all = lock(&self.0);
-        let mut latest = all.iter_mut().rev().take(REPEATED_AMONG);
+        let mut latest = all.iter_mut().rev().take(DEDUP_WINDOW);
         if let Some(same) = latest.find(|it| *it.user == *user && it.text == text) {
-            (same.last, same.times) = (last, same.times + 1);
+            (same.last_at, same.times) = (last_at, same.times + 1);
             return;
         }
         if all.len() >= INCIDENTS_MAX {
             all.pop_front();
         }
-        all.push_back(NotedIncident { user: user.into(), last, times: 1, text });
+        all.push_back(IncidentRecord { user: user.into(), last_at, times: 1, text });
     }
 
     /// The latest incidents of a user, the last one first.
-    pub(super) fn of(&self, user: &str) -> Vec<Incident> {
+    pub(super) fn for_user(&self, user: &str) -> Vec<Incident> {
         let all = lock(&self.0);
-        let mut own: Vec<&NotedIncident> = all.iter().filter(|it| *it.user == *user).collect();
-        own.sort_by_key(|it| std::cmp::Reverse(it.last));
-        let own = own.into_iter().take(TOLD_MAX);
-        own.map(|NotedIncident { last, times, text, .. }| Incident {
-            ago: last.elapsed(),
-            times: *times,
-            text: text.clone(),
-        })
-        .collect()
+        let mut matching: Vec<&IncidentRecord> =
+            all.iter().filter(|it| *it.user == *user).collect();
+        matching.sort_by_key(|it| std::cmp::Reverse(it.last_at));
+        let matching = matching.into_iter().take(PER_USER_MAX);
+        matching
+            .map(|IncidentRecord { last_at, times, text, .. }| Incident {
+                ago: last_at.elapsed(),
+                times: *times,
+                text: text.clone(),
+            })
+            .collect()
     }
 }
 
@@ -80,30 +82,30 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_user_has_the_latest_incidents_and_repeated_ones_count_once() {
+    async fn recent_incidents_are_listed_by_user_and_repeats_are_merged() {
         let incidents = Incidents::default();
         for second in 0..10 {
-            incidents.note("alice", format!("refused command {}", second / 4));
-            incidents.note("bob", "closed a connection".to_owned());
-            incidents.note("", "refused somebody".to_owned());
+            incidents.record("alice", format!("refused command {}", second / 4));
+            incidents.record("bob", "closed a connection".to_owned());
+            incidents.record("", "refused somebody".to_owned());
             tokio::time::advance(Duration::from_secs(1)).await;
         }
-        let told: Vec<_> =
-            incidents.of("alice").into_iter().map(|it| (it.text, it.times)).collect();
+        let listed: Vec<_> =
+            incidents.for_user("alice").into_iter().map(|it| (it.text, it.times)).collect();
         let expected =
             [("refused command 2", 2), ("refused command 1", 4), ("refused command 0", 4)];
-        assert_eq!(told, expected.map(|(text, times)| (text.to_owned(), times)));
-        assert_eq!(incidents.of("bob")[0].ago, Duration::from_secs(1));
-        assert!(incidents.of("").is_empty() && incidents.of("al").is_empty());
+        assert_eq!(listed, expected.map(|(text, times)| (text.to_owned(), times)));
+        assert_eq!(incidents.for_user("bob")[0].ago, Duration::from_secs(1));
+        assert!(incidents.for_user("").is_empty() && incidents.for_user("al").is_empty());
     }
 
     #[test]
-    fn the_oldest_is_forgotten() {
+    fn the_oldest_incident_is_evicted() {
         let incidents = Incidents::default();
         for number in 0..=INCIDENTS_MAX {
-            incidents.note(&format!("user {number}"), "ä".repeat(TEXT_BYTES_MAX));
+            incidents.record(&format!("user {number}"), "ä".repeat(TEXT_BYTES_MAX));
         }
-        assert!(incidents.of("user 0").is_empty());
-        assert_eq!(incidents.of("user 1")[0].text.len(), TEXT_BYTES_MAX);
+        assert!(incidents.for_user("user 0").is_empty());
+        assert_eq!(incidents.for_user("user 1")[0].text.len(), TEXT_BYTES_MAX);
     }
 }

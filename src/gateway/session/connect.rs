@@ -9,15 +9,17 @@ use crate::protocol::client::command::ConnectRequest;
 use crate::protocol::client::{ClientReply, ConnectResult, Content, Push, SubscribeResult};
 use crate::protocol::codes::ErrorCode;
 
+use super::control::ConnectionMetadata;
 use super::frames::FRAME_BYTES;
-use super::named::{last, place_in};
-use super::orders::About;
-use super::server_side::ServerSide;
-use super::subscribe::{place_before, recover, split};
-use super::{Code, CommandRefusal, Effects, Phase, Scene, Session, SubscriptionState, limited};
+use super::one_way::{last_publication_mode, start_position};
+use super::server_side::ServerSideResult;
+use super::subscribe::{position_before, recovery_position, split_for_frame};
+use super::{
+    CommandRefusal, Context, Effects, Phase, RefusalCode, Session, SubscriptionState, limit_refusal,
+};
 use crate::gateway::refusals::Cause;
 use crate::gateway::rules::VERSION;
-use crate::gateway::token::granted::Connected;
+use crate::gateway::token::hook_results::ConnectHookResult;
 use crate::gateway::token::{ConnectClaims, Grant};
 
 /// A connect command that waits for its server-side subscriptions.
@@ -26,8 +28,8 @@ pub(super) struct Connecting {
     id: u32,
     /// Data for the client by which a backend answered; empty = none.
     data: Bytes,
-    pub(super) waiting: usize,
-    pub(super) ready: Vec<ServerSide>,
+    pub(super) pending: usize,
+    pub(super) ready: Vec<ServerSideResult>,
     /// Channels that a client asks for which only receives, and that it may not have.
     pub(super) refused: Vec<(Channel, CommandRefusal)>,
     /// Whether the client wants the last publication of a channel.
@@ -36,7 +38,7 @@ pub(super) struct Connecting {
 
 impl Connecting {
     /// Takes a subscription out of the reply.
-    pub(super) fn leave_out(&mut self, channel: &Channel) {
+    pub(super) fn omit(&mut self, channel: &Channel) {
         self.ready.retain(|ready| ready.channel != *channel);
     }
 }
@@ -46,59 +48,62 @@ impl Session {
         &mut self,
         id: u32,
         request: &ConnectRequest<'_>,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         self.phase = Phase::Failed;
-        let identified = self.identify(id, request, scene, effects);
-        if self.inquiries.has_pending() {
+        let identified = self.identify(id, request, ctx, effects);
+        if self.hooks.has_pending() {
             self.phase = Phase::New;
         }
-        let Some(Connected { claims, data }) = identified? else { return Ok(()) };
+        let Some(ConnectHookResult { claims, data }) = identified? else { return Ok(()) };
         let by_backend = claims.lifetime.by_backend;
-        let channels = server_side_channels(&claims, scene).map_err(|why| {
+        let channels = server_side_channels(&claims, ctx).map_err(|reason| {
             // Another token may be right, or another answer of the backend.
             let code = if by_backend { ErrorCode::Internal } else { ErrorCode::TokenExpired };
-            CommandRefusal::of(code, why, Cause::TokenClaim)
+            CommandRefusal::with_cause(code, reason, Cause::TokenClaim)
         })?;
         // Without an inbox, there is no record that could name further channels.
         if channels.first().is_some_and(|(first, _)| first.inbox_user().is_some()) {
-            self.assignments.claim(claimed(request, &channels, scene));
+            self.assignments.set_client_positions(client_positions(request, &channels, ctx));
         }
         self.info.user = claims.user.into();
-        let signed_in = self.allowance.sign_in(&self.info.user);
-        signed_in.map_err(|over| limited(over.closing(), over))?;
+        let signed_in = self.quota.sign_in(&self.info.user);
+        signed_in.map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         self.info.conn_info = claims.info;
-        self.login.lifetime = claims.lifetime;
-        self.login.credentials = claims.credentials;
-        self.about = About::new(request, scene);
+        self.auth.lifetime = claims.lifetime;
+        self.auth.credentials = claims.credentials;
+        self.metadata = ConnectionMetadata::new(request, ctx);
         if let Some(address) = &self.address {
-            self.about.session = address.session;
+            self.metadata.session = address.session;
         }
-        let (waiting, ready, refused) = (0, Vec::new(), Vec::new());
-        let connecting = Connecting { id, data, waiting, ready, refused, wants_last: false };
+        let (pending, ready, refused) = (0, Vec::new(), Vec::new());
+        let connecting = Connecting { id, data, pending, ready, refused, wants_last: false };
         self.phase = Phase::Connecting(Box::new(connecting));
         for (channel, grant) in channels {
-            let grant = grant.if_any();
+            let grant = grant.into_non_default();
             if channel.inbox_user().is_none() {
-                self.assignments.add(channel.clone(), grant.clone());
+                self.assignments.add_from_token(channel.clone(), grant.clone());
             }
-            let wanted = request.subs.get(channel.as_str());
-            let from = place_in(self.bookmark.as_deref(), &channel, wanted);
-            let last = last(wanted.filter(|_| effects.wire.is_one_way()), from);
-            self.begin_server_side(&channel, grant, from, last, scene, effects);
+            let subscribe_request = request.subs.get(channel.as_str());
+            let from = start_position(self.sse_cursor.as_deref(), &channel, subscribe_request);
+            let last_publication = last_publication_mode(
+                subscribe_request.filter(|_| effects.wire.is_unidirectional()),
+                from,
+            );
+            self.start_server_side(&channel, grant, from, last_publication, ctx, effects);
         }
         // A backend has heard which channels the client names, and has chosen.
-        if effects.wire.is_one_way() && !by_backend {
-            self.subscribe_named(request, scene, effects)?;
+        if effects.wire.is_unidirectional() && !by_backend {
+            self.subscribe_requested(request, ctx, effects)?;
         }
-        self.finish_connect_if_ready(scene, effects);
+        self.finish_connect_if_ready(ctx, effects);
         Ok(())
     }
 
-    pub(super) fn finish_connect_if_ready(&mut self, scene: Scene<'_>, effects: &mut Effects) {
-        if matches!(&self.phase, Phase::Connecting(connecting) if connecting.waiting == 0) {
-            self.finish_connect(scene, effects);
+    pub(super) fn finish_connect_if_ready(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+        if matches!(&self.phase, Phase::Connecting(connecting) if connecting.pending == 0) {
+            self.finish_connect(ctx, effects);
         }
     }
 
@@ -106,24 +111,25 @@ impl Session {
     /// the client has missed nothing, because SDKs forget subscriptions that are left out, with their
     /// positions. The session pushes what the client missed later. For one without a position, the reply says
     /// that it has begun.
-    pub(in crate::gateway) fn finish_connect(&mut self, scene: Scene<'_>, effects: &mut Effects) {
+    pub(in crate::gateway) fn finish_connect(&mut self, ctx: Context<'_>, effects: &mut Effects) {
         let Phase::Connecting(connecting) = std::mem::replace(&mut self.phase, Phase::Connected)
         else {
             return;
         };
         // A client that only receives may get what it missed as events like others.
-        let is_back = self.bookmark.as_ref().is_some_and(|bookmark| bookmark.is_back());
-        let mut room = if connecting.wants_last || is_back { 0 } else { FRAME_BYTES };
+        let is_reconnect =
+            self.sse_cursor.as_ref().is_some_and(|sse_cursor| sse_cursor.is_reconnect());
+        let mut capacity = if connecting.wants_last || is_reconnect { 0 } else { FRAME_BYTES };
         let mut subs: Vec<(&str, SubscribeResult<'_>)> = Vec::new();
-        let mut behind = Vec::new();
+        let mut remaining = Vec::new();
         for ready in &connecting.ready {
-            let (with_answer, rest) = split(&ready.publications, &mut room);
-            behind.push((&ready.channel, rest));
+            let (in_reply, rest) = split_for_frame(&ready.publications, &mut capacity);
+            remaining.push((&ready.channel, rest));
             let result = SubscribeResult {
-                position: place_before(ready.position, &ready.publications),
+                position: position_before(ready.position, &ready.publications),
                 was_recovering: ready.was_recovering,
                 recovered: ready.recovered,
-                publications: with_answer,
+                publications: in_reply,
                 data: &ready.data,
                 ..SubscribeResult::default()
             };
@@ -131,49 +137,52 @@ impl Session {
         }
         for (channel, subscription) in self.subscriptions.all.iter() {
             let from = match &subscription.state {
-                SubscriptionState::Unready { wanted } | SubscriptionState::Asked { wanted, .. } => {
-                    wanted.from
-                }
+                SubscriptionState::NotReady { params }
+                | SubscriptionState::Pending { params, .. } => params.from,
                 _ => continue,
             };
             // Python SDKs before 0.7 can't learn of a subscription later.
-            let begun = || (channel.as_str(), SubscribeResult::default());
-            subs.push(kept(channel, from).unwrap_or_else(begun));
+            let started = || (channel.as_str(), SubscribeResult::default());
+            subs.push(provisional_result(channel, from).unwrap_or_else(started));
         }
         // The user's record isn't known yet, and may name these channels.
-        let claimed = self.assignments.claimed();
+        let client_positions = self.assignments.client_positions();
         subs.extend(
-            claimed.into_iter().flatten().filter_map(|(channel, from)| kept(channel, *from)),
+            client_positions
+                .into_iter()
+                .flatten()
+                .filter_map(|(channel, from)| provisional_result(channel, *from)),
         );
         let address = self.address.take();
         let result = ConnectResult {
             client: self.info.client,
             version: VERSION,
-            ttl: self.login.ttl(scene),
+            ttl: self.auth.ttl(ctx),
             data: &connecting.data,
             subs,
-            ping: if self.frame_pings { 0 } else { scene.rules.times.ping_interval.as_secs() },
-            pong: !self.frame_pings && !effects.wire.is_one_way(),
-            session: self.about.session,
-            node: address.as_ref().map_or(scene.rules.node.as_str(), |it| &it.node),
-            time_ms: scene.unix_ms,
+            ping: if self.frame_pings { 0 } else { ctx.rules.timeouts.ping_interval.as_secs() },
+            pong: !self.frame_pings && !effects.wire.is_unidirectional(),
+            session: self.metadata.session,
+            node: address.as_ref().map_or(ctx.rules.node.as_str(), |it| &it.node),
+            time_ms: ctx.unix_ms,
         };
         effects.wire.format().reply(
             &mut effects.replies,
             connecting.id,
             &ClientReply::Connect(result),
         );
-        for (channel, publications) in behind {
-            effects.push_all(channel, publications, Content::Plain);
+        for (channel, publications) in remaining {
+            effects.push_all(channel, publications, Content::Full);
         }
         for (channel, refusal) in &connecting.refused {
             // The user's record may have brought it, or may still do so.
-            let comes = self.subscriptions.all.get(channel).is_some()
-                || claimed.is_some_and(|claimed| claimed.contains_key(channel));
-            if let (false, Code::Error(code)) = (comes, refusal.code) {
-                refusal.note(&scene.rules.refusals, &self.info.user);
-                let (channel, why) = (channel.as_str(), &*refusal.why);
-                effects.push(&Push::Refused { channel, code, why });
+            let may_be_assigned = self.subscriptions.all.get(channel).is_some()
+                || client_positions
+                    .is_some_and(|client_positions| client_positions.contains_key(channel));
+            if let (false, RefusalCode::Error(code)) = (may_be_assigned, refusal.code) {
+                refusal.record(&ctx.rules.refusals, &self.info.user);
+                let (channel, reason) = (channel.as_str(), &*refusal.reason);
+                effects.push(&Push::Refused { channel, code, reason });
             }
         }
         effects.connected = true;
@@ -182,7 +191,10 @@ impl Session {
 
 /// The result for a subscription that isn't ready: it says that the client has missed nothing. `None` if the
 /// client has no position in it.
-fn kept(channel: &Channel, from: Recover) -> Option<(&str, SubscribeResult<'static>)> {
+fn provisional_result(
+    channel: &Channel,
+    from: Recover,
+) -> Option<(&str, SubscribeResult<'static>)> {
     let Recover::From(position) = from else { return None };
     let result = SubscribeResult {
         position: Some(position),
@@ -194,24 +206,24 @@ fn kept(channel: &Channel, from: Recover) -> Option<(&str, SubscribeResult<'stat
 }
 
 /// The client's positions in all channels except `known`, which are its server-side ones.
-fn claimed(
+fn client_positions(
     request: &ConnectRequest<'_>,
-    known: &[(Channel, Grant)],
-    scene: Scene<'_>,
+    server_side: &[(Channel, Grant)],
+    ctx: Context<'_>,
 ) -> BTreeMap<Channel, Recover> {
     let channels = request.subs.iter().filter_map(|(name, subscribe)| {
         let channel = Channel::parse(name).ok()?;
-        let is_known = known.iter().any(|(known, _)| *known == channel);
-        (!is_known).then(|| (channel, recover(subscribe)))
+        let is_server_side = server_side.iter().any(|(server_side, _)| *server_side == channel);
+        (!is_server_side).then(|| (channel, recovery_position(subscribe)))
     });
-    channels.take(scene.rules.bounds.channels()).collect()
+    channels.take(ctx.rules.bounds.channels()).collect()
 }
 
 /// The user's inbox and the channels that a token or a backend names, each once, with what that gives there. Fails with
 /// the mistake in them.
 pub(super) fn server_side_channels(
     claims: &ConnectClaims,
-    scene: Scene<'_>,
+    ctx: Context<'_>,
 ) -> Result<Vec<(Channel, Grant)>, String> {
     // A user whose id is longer than the name of a channel has no inbox.
     let inbox = Channel::inbox(&claims.user).ok().filter(|_| !claims.user.is_empty());
@@ -219,17 +231,17 @@ pub(super) fn server_side_channels(
     for (name, grant) in &claims.channels {
         let channel =
             Channel::parse(name).map_err(|error| format!("server-side subscriptions: {error}"))?;
-        if scene.rules.of(&channel).is_none() {
+        if ctx.rules.namespace(&channel).is_none() {
             return Err(format!(
                 "the server-side subscription {name:?} is of a namespace that isn't configured"
             ));
         }
-        if !channels.iter().any(|(known, _)| *known == channel) {
+        if !channels.iter().any(|(existing, _)| *existing == channel) {
             channels.push((channel, grant.clone()));
         }
-        let most = scene.rules.bounds.channels();
-        if channels.len() > most {
-            return Err(format!("there are more than {} server-side subscriptions", most - 1));
+        let max = ctx.rules.bounds.channels();
+        if channels.len() > max {
+            return Err(format!("there are more than {} server-side subscriptions", max - 1));
         }
     }
     Ok(channels)

@@ -2,115 +2,143 @@
 use std::sync::Arc;
 
 use crate::delivery::event::Recover;
-use crate::gateway::dialect::{Deed, GrantedChannel, Introduction};
+use crate::gateway::dialect::{ClientAction, DialectHandshake, GrantedChannel};
 use crate::protocol::channel::Channel;
 use crate::protocol::client::command::ConnectRequest;
-use crate::protocol::codes::{Disconnect, ErrorCode};
+use crate::protocol::codes::{DisconnectCode, ErrorCode};
 
-use super::orders::About;
-use super::refusal::unasked;
+use super::control::ConnectionMetadata;
+use super::refusal::hook_unsupported;
 use super::{
-    Code, CommandRefusal, Effects, Joined, Kind, Last, Phase, Scene, Session, SubscriptionState,
-    limited, namespace,
+    CommandRefusal, Context, Effects, LastPublication, NewSubscription, Phase, RefusalCode,
+    Session, SubscriptionKind, SubscriptionState, limit_refusal, namespace_of,
 };
 
 impl Session {
     /// Tells a client that it is connected, or why it may not stay. Nobody knows its user yet.
-    pub(in crate::gateway) fn meet(
+    pub(in crate::gateway) fn connect_dialect(
         &mut self,
-        introduction: Introduction,
-        scene: Scene<'_>,
+        handshake: DialectHandshake,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let Introduction { dialect, app_name, app_version, refused, connections_max, .. } =
-            introduction;
+        let DialectHandshake {
+            dialect,
+            app_name,
+            app_version,
+            rejection: refused,
+            connections_max,
+            ..
+        } = handshake;
         if let Some(rejection) = refused {
-            return effects.reject(rejection, "", scene);
+            return effects.reject(rejection, "", ctx);
         }
-        let meters = &scene.rules.meters;
-        if let Err(over) = meters.enter_app(&mut self.allowance, dialect.id(), connections_max) {
-            return effects.refuse(0, limited(over.closing(), over));
+        let limiters = &ctx.rules.quota_tracker;
+        if let Err(exceeded) =
+            limiters.acquire_for_app(&mut self.quota, dialect.id(), connections_max)
+        {
+            return effects.refuse(0, limit_refusal(exceeded.disconnect(), exceeded));
         }
         let (name, version) = ((&*app_name).into(), (&*app_version).into());
-        self.about = About::new(&ConnectRequest { name, version, ..Default::default() }, scene);
+        self.metadata =
+            ConnectionMetadata::new(&ConnectRequest { name, version, ..Default::default() }, ctx);
         // Without a token, the connection itself is what an operator can revoke.
-        self.login.credentials.issued = Some(scene.unix_seconds());
+        self.auth.credentials.issued_at = Some(ctx.unix_seconds());
         self.frame_pings = true;
         self.phase = Phase::Connected;
-        effects.say(&dialect.greet(self.info.client, scene.rules.times.ping_interval));
+        effects.push_raw(
+            &dialect.encode_connected(self.info.client, ctx.rules.timeouts.ping_interval),
+        );
         effects.connected = true;
     }
 
     /// Does what a message of such a client asks for.
-    pub(in crate::gateway) fn hear(
+    pub(in crate::gateway) fn handle_dialect_message(
         &mut self,
         message: &str,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
         let Some(dialect) = self.dialect.clone() else { return };
-        let mut wanted = None;
-        let done = match dialect.read(message, &self.info) {
-            Deed::Answer(answer) => return effects.say(&answer),
-            Deed::Refuse { cause, why, answer } => {
-                scene.rules.refusals.note_of(&self.info.user, cause, &why);
-                return effects.say(&answer);
+        let mut requested_channel = None;
+        let result = match dialect.decode(message, &self.info) {
+            ClientAction::Reply(response) => return effects.push_raw(&response),
+            ClientAction::Refuse { cause, detail: reason, reply: response } => {
+                ctx.rules.refusals.record_for_user(&self.info.user, cause, &reason);
+                return effects.push_raw(&response);
             }
-            Deed::Close(rejection) => return effects.reject(rejection, &self.info.user, scene),
-            Deed::Unsubscribe(channel) => return self.end_by_order(&channel, scene, effects),
-            Deed::Subscribe(granted) => {
-                wanted = Some(granted.channel.clone());
-                self.subscribe_granted(granted, scene, effects)
+            ClientAction::Close(rejection) => {
+                return effects.reject(rejection, &self.info.user, ctx);
             }
-            Deed::Publish(utterance) => {
-                let counted = self.allowance.publication(utterance.channel.as_str());
-                counted
-                    .map_err(|over| limited(ErrorCode::TooManyRequests, over))
-                    .and_then(|()| self.requester(scene).utter(utterance, &*dialect))
-                    .and_then(|asked| self.requests.ask(asked, &scene.rules.bounds, effects))
+            ClientAction::Unsubscribe(channel) => {
+                return self.force_unsubscribe(&channel, ctx, effects);
             }
-            Deed::SignIn { user, answer } => {
-                self.sign_in(user, scene, effects).map(|()| effects.say(&answer))
+            ClientAction::Subscribe(granted) => {
+                requested_channel = Some(granted.channel.clone());
+                self.subscribe_granted(granted, ctx, effects)
+            }
+            ClientAction::Publish(publication) => {
+                let allowed = self.quota.count_publication(publication.channel.as_str());
+                allowed
+                    .map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))
+                    .and_then(|()| {
+                        self.request_builder(ctx).publish_from_dialect(publication, &*dialect)
+                    })
+                    .and_then(|outbound| self.requests.send(outbound, &ctx.rules.bounds, effects))
+            }
+            ClientAction::SignIn { user, reply: response } => {
+                self.sign_in(user, ctx, effects).map(|()| effects.push_raw(&response))
             }
         };
-        let Err(refusal) = done else { return };
-        refusal.note(&scene.rules.refusals, &self.info.user);
+        let Err(refusal) = result else { return };
+        refusal.record(&ctx.rules.refusals, &self.info.user);
         match refusal.code {
-            Code::Error(code) => effects.say(&dialect.refuse(wanted.as_ref(), code, &refusal.why)),
-            Code::Close(_) => effects.refuse(0, refusal),
+            RefusalCode::Error(code) => effects.push_raw(&dialect.encode_error(
+                requested_channel.as_ref(),
+                code,
+                &refusal.reason,
+            )),
+            RefusalCode::Close(_) => effects.refuse(0, refusal),
         }
     }
 
     /// Subscribes the client to a channel that it may have. If it has the channel already, it is told so again.
     fn subscribe_granted(
         &mut self,
-        GrantedChannel { channel, grant, last, is_signed }: GrantedChannel,
-        scene: Scene<'_>,
+        GrantedChannel { channel, grant, wants_last_publication: last_publication, is_signed }: GrantedChannel,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
-        let counted = self.allowance.subscription(channel.as_str());
-        counted.map_err(|over| limited(ErrorCode::TooManyRequests, over))?;
+        let allowed = self.quota.count_subscription(channel.as_str());
+        allowed.map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))?;
         if let Some(subscription) = self.subscriptions.all.get(&channel) {
             if subscription.state == SubscriptionState::Active {
-                effects.begin_again(&channel);
-                effects.joined.push(Joined { channel, kind: Kind::ServerSide, wishes: None });
+                effects.confirm_subscription(&channel);
+                effects.subscribed.push(NewSubscription {
+                    channel,
+                    kind: SubscriptionKind::ServerSide,
+                    delivery_options: None,
+                });
             }
             return Ok(());
         }
-        namespace(&channel, scene)?;
-        if !is_signed && scene.decides_about(&channel).is_some() {
-            return Err(unasked("subscribe_hook"));
+        namespace_of(&channel, ctx)?;
+        if !is_signed && ctx.subscribe_backend(&channel).is_some() {
+            return Err(hook_unsupported("subscribe_hook"));
         }
         if let Some(user) = &grant.user {
-            scene.must_fit(user)?;
+            ctx.check_user_id_len(user)?;
             // Most of these clients never sign in. They have the limits of the first user that they show to others.
-            self.allowance.sign_in(user).map_err(|over| limited(over.closing(), over))?;
+            self.quota
+                .sign_in(user)
+                .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         }
-        scene.must_have_memory(grant.bytes())?;
-        self.subscriptions.must_have_place(&channel, false, scene.rules.bounds.channels())?;
-        let grant = grant.kept(&scene.rules.memory).if_any();
-        let last = if last { Last::Wanted } else { Last::No };
-        self.begin_server_side(&channel, grant, Recover::No, last, scene, effects);
+        ctx.check_memory(grant.bytes())?;
+        self.subscriptions.check_can_add(&channel, false, ctx.rules.bounds.channels())?;
+        let grant = grant.tracked(&ctx.rules.memory).into_non_default();
+        let last_publication =
+            if last_publication { LastPublication::Wanted } else { LastPublication::No };
+        self.start_server_side(&channel, grant, Recover::No, last_publication, ctx, effects);
         Ok(())
     }
 
@@ -118,21 +146,23 @@ impl Session {
     fn sign_in(
         &mut self,
         user: Arc<str>,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         if self.info.user == user {
             return Ok(());
         }
         if !self.info.user.is_empty() {
-            let why = "the client has signed in as another user already";
-            return Err(CommandRefusal::because(Disconnect::PermissionDenied, why));
+            let reason = "the client has signed in as another user already";
+            return Err(CommandRefusal::new(DisconnectCode::PermissionDenied, reason));
         }
-        scene.must_fit(&user)?;
-        self.allowance.sign_in(&user).map_err(|over| limited(over.closing(), over))?;
+        ctx.check_user_id_len(&user)?;
+        self.quota
+            .sign_in(&user)
+            .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         self.info.user = user;
         if let Ok(inbox) = Channel::inbox(&self.info.user) {
-            self.begin_server_side(&inbox, None, Recover::No, Last::No, scene, effects);
+            self.start_server_side(&inbox, None, Recover::No, LastPublication::No, ctx, effects);
         }
         Ok(())
     }

@@ -5,24 +5,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::refusal::{Code, CommandRefusal, closing};
-use super::requester::HistorySince;
-use super::subscribe::AskedBy;
-use super::{Inquiry, Kind, Scene, Wishes};
-use crate::delivery::event::Ask;
+use super::refusal::{CommandRefusal, RefusalCode, close_code_for};
+use super::request_builder::HistorySince;
+use super::subscribe::PendingSubscribe;
+use super::{BackendCall, Context, DeliveryOptions, SubscriptionKind};
+use crate::delivery::event::RequestKind;
 use crate::gateway::connection::Connection;
 use crate::gateway::dialect::{Dialect, Rejection};
-use crate::gateway::wire::Wire;
+use crate::gateway::wire::WireFormat;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::client::{ClientReply, Content, PublicationFields, Push};
-use crate::protocol::codes::Disconnect;
+use crate::protocol::codes::DisconnectCode;
 use crate::protocol::message::Publication;
 use crate::traces::OpenSpan;
 
 /// The purpose of a reply that the cores will send.
 #[derive(Debug)]
-pub(in crate::gateway) enum Expects {
-    Subscribe(AskedBy),
+pub(in crate::gateway) enum ExpectedReply {
+    Subscribe(PendingSubscribe),
     ServerSide {
         channel: Channel,
         attempt: u64,
@@ -37,77 +37,77 @@ pub(in crate::gateway) enum Expects {
     /// The present epoch, for a history request that names only an offset.
     HistoryEpoch(HistorySince),
     /// An answer that may be long, for the command with this id: history or presence.
-    Long(u32),
+    Large(u32),
     /// Another answer.
-    Short(u32),
+    Small(u32),
 }
 
 /// A request for the cores.
 #[derive(Debug)]
-pub(in crate::gateway) struct Asked {
+pub(in crate::gateway) struct OutboundRequest {
     pub(in crate::gateway) channel: Channel,
     pub(in crate::gateway) options: ChannelOptions,
-    pub(in crate::gateway) ask: Ask,
+    pub(in crate::gateway) kind: RequestKind,
     /// `None` if there will be no answer.
-    pub(in crate::gateway) expects: Option<Expects>,
+    pub(in crate::gateway) expected_reply: Option<ExpectedReply>,
 }
 
 /// A subscription that has begun.
 #[derive(Debug)]
-pub(in crate::gateway) struct Joined {
+pub(in crate::gateway) struct NewSubscription {
     pub(in crate::gateway) channel: Channel,
-    pub(in crate::gateway) kind: Kind,
-    pub(in crate::gateway) wishes: Option<Box<Wishes>>,
+    pub(in crate::gateway) kind: SubscriptionKind,
+    pub(in crate::gateway) delivery_options: Option<Box<DeliveryOptions>>,
 }
 
 /// Work that a call to the session leaves for the shard, which does it before the next call.
 #[derive(Debug, Default)]
 pub(in crate::gateway) struct Effects {
     /// The way on which messages travel to the client.
-    pub(in crate::gateway) wire: Wire,
+    pub(in crate::gateway) wire: WireFormat,
     /// The client's words, if it speaks another protocol.
     dialect: Option<Arc<dyn Dialect>>,
     /// Messages of one frame for the client.
     pub(in crate::gateway) replies: Vec<u8>,
     /// Ends of long answers, each with the number of bytes of `replies` before it.
-    pub(in crate::gateway) ends: Vec<(usize, Bytes)>,
-    pub(in crate::gateway) asks: Vec<Asked>,
+    pub(in crate::gateway) reply_tails: Vec<(usize, Bytes)>,
+    pub(in crate::gateway) requests: Vec<OutboundRequest>,
     /// Calls to backends.
-    pub(in crate::gateway) inquiries: Vec<Inquiry>,
+    pub(in crate::gateway) backend_calls: Vec<BackendCall>,
     /// Channels to deliver from now on. Their deliveries come behind the replies.
-    pub(in crate::gateway) joined: Vec<Joined>,
+    pub(in crate::gateway) subscribed: Vec<NewSubscription>,
     /// Channels to deliver no longer.
-    pub(in crate::gateway) left: Vec<Channel>,
+    pub(in crate::gateway) unsubscribed: Vec<Channel>,
     /// A server-side subscription wasn't ready: ask for it again later.
-    pub(in crate::gateway) unready: bool,
+    pub(in crate::gateway) needs_retry: bool,
     /// A token has set another end for the connection or for a subscription.
-    pub(in crate::gateway) ends_anew: bool,
+    pub(in crate::gateway) expiry_changed: bool,
     /// A pong came.
     pub(in crate::gateway) pong: bool,
     /// The connect reply is among the replies.
     pub(in crate::gateway) connected: bool,
     /// Close the connection behind the replies.
-    pub(in crate::gateway) close: Option<Disconnect>,
+    pub(in crate::gateway) close: Option<DisconnectCode>,
     /// Close the connection with this code and reason, which a backend has chosen.
     pub(in crate::gateway) close_with: Option<(u16, String)>,
     /// The reason for closing; empty if the code is enough.
-    pub(in crate::gateway) why: Cow<'static, str>,
+    pub(in crate::gateway) close_reason: Cow<'static, str>,
 }
 
 /// Room for a reply. Most replies fit, so that the buffer needn't grow twice.
 const REPLY_BYTES: usize = 64;
 /// Shorter ends of answers are copied behind their beginnings, which costs less than writing one more buffer.
-const END_BYTES_MIN: usize = 4096;
+const TAIL_BYTES_MIN: usize = 4096;
 
 impl Effects {
     /// Nothing yet for this connection.
-    pub(in crate::gateway) fn of<S>(connection: &Connection<S>) -> Self {
+    pub(in crate::gateway) fn for_connection<S>(connection: &Connection<S>) -> Self {
         let (wire, dialect) = (connection.wire, connection.session.dialect.clone());
         Self { wire, dialect, ..Self::default() }
     }
 
     /// Adds a message in the words of a dialect, unless it is empty.
-    pub(super) fn say(&mut self, message: &[u8]) {
+    pub(super) fn push_raw(&mut self, message: &[u8]) {
         if !self.replies.is_empty() && !message.is_empty() {
             self.replies.push(b'\n');
         }
@@ -117,22 +117,22 @@ impl Effects {
     pub(super) fn reply(&mut self, id: u32, reply: &ClientReply<'_>) {
         if let Some(dialect) = &self.dialect {
             let refused = match reply {
-                ClientReply::Error(code) => dialect.refuse(None, *code, ""),
-                ClientReply::Refused { code, why } => dialect.refuse(None, *code, why),
+                ClientReply::Error(code) => dialect.encode_error(None, *code, ""),
+                ClientReply::Refused { code, reason } => dialect.encode_error(None, *code, reason),
                 _ => return,
             };
-            return self.say(&refused);
+            return self.push_raw(&refused);
         }
         self.replies.reserve(REPLY_BYTES);
         self.wire.format().reply(&mut self.replies, id, reply);
     }
 
     /// Ends the answer that was begun last.
-    pub(super) fn end_reply(&mut self, end: Bytes) {
-        if end.len() < END_BYTES_MIN {
-            self.replies.extend_from_slice(&end);
+    pub(super) fn finish_reply(&mut self, tail: Bytes) {
+        if tail.len() < TAIL_BYTES_MIN {
+            self.replies.extend_from_slice(&tail);
         } else {
-            self.ends.push((self.replies.len(), end));
+            self.reply_tails.push((self.replies.len(), tail));
         }
     }
 
@@ -140,19 +140,19 @@ impl Effects {
         if let Some(dialect) = &self.dialect {
             let message = match push {
                 Push::Subscribe { channel, result } => {
-                    dialect.begin(channel, Some(result.publications))
+                    dialect.encode_subscribed(channel, Some(result.publications))
                 }
-                other => dialect.push(other),
+                other => dialect.encode_push(other),
             };
-            return self.say(&message);
+            return self.push_raw(&message);
         }
         self.wire.format().push(&mut self.replies, push);
     }
 
     /// Tells a client that speaks a dialect of a subscription that it has already.
-    pub(super) fn begin_again(&mut self, channel: &Channel) {
+    pub(super) fn confirm_subscription(&mut self, channel: &Channel) {
         if let Some(dialect) = &self.dialect {
-            self.say(&dialect.begin(channel.as_str(), None));
+            self.push_raw(&dialect.encode_subscribed(channel.as_str(), None));
         }
     }
 
@@ -173,23 +173,23 @@ impl Effects {
     /// Ends the connection of a client that speaks a dialect, and tells the operator why.
     pub(super) fn reject(
         &mut self,
-        Rejection { cause, end }: Rejection,
+        Rejection { cause, close }: Rejection,
         user: &str,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
     ) {
-        scene.rules.refusals.note_of(user, cause, &end.reason);
-        self.close_with = Some((end.code, end.reason));
+        ctx.rules.refusals.record_for_user(user, cause, &close.reason);
+        self.close_with = Some((close.code, close.reason));
     }
 
     /// Answers a command with its refusal. A client that gets no answers is closed.
     pub(super) fn refuse(&mut self, id: u32, refusal: CommandRefusal) {
         let code = match refusal.code {
-            Code::Error(code) if !self.wire.is_one_way() => {
-                return self.reply(id, &ClientReply::Refused { code, why: &refusal.why });
+            RefusalCode::Error(code) if !self.wire.is_unidirectional() => {
+                return self.reply(id, &ClientReply::Refused { code, reason: &refusal.reason });
             }
-            Code::Error(code) => closing(code, refusal.cause),
-            Code::Close(code) => code,
+            RefusalCode::Error(code) => close_code_for(code, refusal.cause),
+            RefusalCode::Close(code) => code,
         };
-        (self.close, self.why) = (Some(code), refusal.why);
+        (self.close, self.close_reason) = (Some(code), refusal.reason);
     }
 }

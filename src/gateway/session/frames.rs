@@ -8,7 +8,7 @@ use crate::protocol::client::{Format, message_len};
 pub(super) const FRAME_BYTES: usize = 512 * 1024;
 
 /// One frame, or several if the messages are long. A single message is never cut.
-pub(in crate::gateway) fn frames(
+pub(in crate::gateway) fn split_into_frames(
     format: Format,
     messages: &[u8],
     frame: impl Fn(&[u8]) -> Bytes,
@@ -20,8 +20,8 @@ pub(in crate::gateway) fn frames(
     let mut rest = messages;
     while !rest.is_empty() {
         let (end, next) = match format {
-            Format::Json => (end_of_lines(rest), end_of_lines(rest) + 1),
-            Format::Protobuf => (end_of_lengths(rest), end_of_lengths(rest)),
+            Format::Json => (json_frame_end(rest), json_frame_end(rest) + 1),
+            Format::Protobuf => (protobuf_frame_end(rest), protobuf_frame_end(rest)),
         };
         frames.push(frame(&rest[..end]));
         rest = rest.get(next..).unwrap_or_default();
@@ -31,19 +31,20 @@ pub(in crate::gateway) fn frames(
 }
 
 /// The place of the line feed behind the messages that share the first frame, or the end.
-fn end_of_lines(messages: &[u8]) -> usize {
+fn json_frame_end(messages: &[u8]) -> usize {
     if messages.len() <= FRAME_BYTES {
         return messages.len();
     }
     let (first, others) = messages.split_at(FRAME_BYTES);
     let line_feed = |byte: &u8| *byte == b'\n';
-    let last = first.iter().rposition(line_feed);
-    last.or_else(|| others.iter().position(line_feed).map(|at| FRAME_BYTES + at))
+    let last_line_feed = first.iter().rposition(line_feed);
+    last_line_feed
+        .or_else(|| others.iter().position(line_feed).map(|at| FRAME_BYTES + at))
         .unwrap_or(messages.len())
 }
 
 /// The end of the messages that share the first frame, each behind its length.
-fn end_of_lengths(messages: &[u8]) -> usize {
+fn protobuf_frame_end(messages: &[u8]) -> usize {
     let mut end = message_len(messages);
     while end < messages.len() {
         let next = end + message_len(&messages[end..]);
@@ -61,11 +62,11 @@ mod tests {
     use crate::gateway::ws;
 
     #[test]
-    fn long_answers_leave_in_several_frames_and_no_message_is_cut() {
+    fn large_replies_are_split_into_frames_at_message_boundaries() {
         let message = |bytes: usize| "x".repeat(bytes);
         let messages =
             [message(9), message(FRAME_BYTES), message(3), message(300_000), message(300_000)];
-        let frames = frames(Format::Json, messages.join("\n").as_bytes(), ws::text);
+        let frames = split_into_frames(Format::Json, messages.join("\n").as_bytes(), ws::text);
         let text = |bytes: usize| ws::text(message(bytes).as_bytes());
         let expected = [text(9), text(FRAME_BYTES)].concat();
         assert!(frames.starts_with(&expected));
@@ -74,20 +75,21 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_are_shorter_than_their_messages_keep_no_spare_room() {
+    fn compressed_frames_keep_no_spare_capacity() {
         let messages = vec!["x".repeat(1_000); 2_000].join("\n");
-        let frames = frames(Format::Json, messages.as_bytes(), |_| Bytes::from_static(b"packed"));
+        let frames =
+            split_into_frames(Format::Json, messages.as_bytes(), |_| Bytes::from_static(b"packed"));
         let frames = frames.try_into_mut().expect("nobody else has them");
         assert_eq!(frames.capacity(), frames.len());
     }
 
     #[test]
-    fn messages_behind_their_length_are_not_cut_either() {
+    fn length_prefixed_messages_are_split_at_message_boundaries() {
         // A length of two bytes, which stands for 300 bytes, or one of three for 300,000.
         let short = [&[0xac, 0x02][..], &[b'\n'; 300]].concat();
         let long = [&[0xe0, 0xa7, 0x12][..], &[b'\n'; 300_000]].concat();
         let messages = [&short[..], &long, &long, &short].concat();
-        let frames = frames(Format::Protobuf, &messages, ws::binary);
+        let frames = split_into_frames(Format::Protobuf, &messages, ws::binary);
         let expected = [[&short[..], &long].concat(), [&long[..], &short].concat()];
         assert_eq!(frames, expected.map(|messages| ws::binary(&messages)).concat());
     }

@@ -1,32 +1,33 @@
-//! The words of backends about commands, and what clients are told then. `inquiries` has the commands meanwhile.
+//! The words of backends about commands, and what clients are told then. `hooks` has the commands meanwhile.
 use std::sync::Arc;
 
 use serde_json::value::RawValue;
 
-use crate::hooks::{Backend, Failure, HookAnswer, HookCall, Question, Refused, Verdict};
+use crate::hooks::{Backend, BackendError, Decision, HookCall, HookError, HookRequest, HookResult};
 use crate::protocol::channel::Channel;
 use crate::protocol::client::ClientReply;
-use crate::protocol::codes::{Disconnect, ErrorCode};
+use crate::protocol::codes::{DisconnectCode, ErrorCode};
 
-use super::{CommandRefusal, Effects, Scene, Session};
+use super::{CommandRefusal, Context, Effects, Session};
 use crate::gateway::token::TokenError;
 
 /// Told to clients in place of what only the operator should know.
-pub(super) const SILENT: &str = "the backend that decides about it gave no answer";
+pub(super) const NO_HOOK_RESPONSE: &str = "the backend that decides about it gave no answer";
 /// The same for an answer that makes no sense.
-pub(super) const WRONG: &str = "the backend that decides about it gave a wrong answer";
+pub(super) const INVALID_HOOK_RESPONSE: &str =
+    "the backend that decides about it gave a wrong answer";
 
 /// A call to a backend, which the shard makes.
 #[derive(Debug)]
-pub(in crate::gateway) struct Inquiry {
+pub(in crate::gateway) struct BackendCall {
     pub(in crate::gateway) backend: Arc<Backend>,
     pub(in crate::gateway) call: HookCall,
-    pub(in crate::gateway) about: Matter,
+    pub(in crate::gateway) subject: CallSubject,
 }
 
 /// The subject of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::gateway) enum Matter {
+pub(in crate::gateway) enum CallSubject {
     /// The command that waits under this number.
     Command(u32),
     /// Whether the connection goes on.
@@ -37,94 +38,97 @@ pub(in crate::gateway) enum Matter {
 
 /// The word of a backend about a command that may go on.
 #[derive(Debug)]
-pub(super) enum BackendWord {
+pub(super) enum BackendDecision {
     /// The client may do it; the result says how.
     Allowed(Option<Box<RawValue>>),
     /// There is no answer, and the node is to decide as if there were no hook.
-    Nothing,
+    Skipped,
 }
 
-impl BackendWord {
+impl BackendDecision {
     /// The answer in the result. `None`: the node decides by itself.
-    pub(super) fn read<T>(
+    pub(super) fn parse<T>(
         self,
         backend: &Backend,
-        read: impl FnOnce(&str) -> Result<T, TokenError>,
+        parse: impl FnOnce(&str) -> Result<T, TokenError>,
     ) -> Result<Option<T>, CommandRefusal> {
         let Self::Allowed(result) = self else { return Ok(None) };
         // One that is left out says nothing more than that the client may do it.
-        understood(backend, read(result.as_deref().map_or("{}", RawValue::get))).map(Some)
+        check_hook_result(backend, parse(result.as_deref().map_or("{}", RawValue::get))).map(Some)
     }
 }
 
 impl Session {
-    /// The word of a backend about the present command; see [`Inquiries::consult`].
-    pub(super) fn consult(
+    /// The word of a backend about the present command; see [`HookState::call_hook`].
+    pub(super) fn call_hook(
         &mut self,
         id: u32,
         backend: &Arc<Backend>,
-        question: Question<'_>,
-        scene: Scene<'_>,
+        hook_request: HookRequest<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
-    ) -> Result<Option<BackendWord>, CommandRefusal> {
+    ) -> Result<Option<BackendDecision>, CommandRefusal> {
         // With the answer there, nothing is asked.
-        let client = match self.inquiries.has_answer() {
+        let client = match self.hooks.has_response() {
             true => String::new(),
             false => self.info.client.to_string(),
         };
-        let question = Question {
+        let hook_request = HookRequest {
             client: &client,
             // A backend says who the user of a new connection is.
             user: self.is_connected().then_some(&*self.info.user),
             transport: effects.wire.transport(),
             protocol: effects.wire.protocol(),
-            meta: self.login.credentials.meta(),
-            ..question
+            meta: self.auth.credentials.meta(),
+            ..hook_request
         };
-        self.inquiries.consult(id, backend, question, scene, effects)
+        self.hooks.call_hook(id, backend, hook_request, ctx, effects)
     }
 }
 
 impl Effects {
     /// Follows the answer of a backend about a command. `None` = the client has been told all.
-    pub(super) fn heed(
+    pub(super) fn apply_hook_response(
         &mut self,
         id: u32,
         backend: &Backend,
-        answer: HookAnswer,
-    ) -> Result<Option<BackendWord>, CommandRefusal> {
-        match answer {
-            Ok(Verdict::Allowed(result, _)) => return Ok(Some(BackendWord::Allowed(result))),
-            Ok(Verdict::Refused(error)) => self.refuse_as_told(id, error),
-            Ok(Verdict::Closed { code, reason }) => self.close_with = Some((code, reason)),
-            Err(_) if backend.is_skipped_on_failure() => return Ok(Some(BackendWord::Nothing)),
-            Err(_) => return Err(CommandRefusal::because(ErrorCode::Internal, SILENT)),
+        response: HookResult,
+    ) -> Result<Option<BackendDecision>, CommandRefusal> {
+        match response {
+            Ok(Decision::Allowed(result, _)) => return Ok(Some(BackendDecision::Allowed(result))),
+            Ok(Decision::Refused(error)) => self.refuse_with_backend_error(id, error),
+            Ok(Decision::Disconnect { code, reason }) => self.close_with = Some((code, reason)),
+            Err(_) if backend.is_skipped_on_failure() => return Ok(Some(BackendDecision::Skipped)),
+            Err(_) => return Err(CommandRefusal::new(ErrorCode::Internal, NO_HOOK_RESPONSE)),
         }
         Ok(None)
     }
 
     /// Answers with an error that a backend has chosen. A client that gets no answers is closed.
-    fn refuse_as_told(&mut self, id: u32, error: Refused) {
-        if self.wire.is_one_way() {
+    fn refuse_with_backend_error(&mut self, id: u32, error: BackendError) {
+        if self.wire.is_unidirectional() {
             self.close = Some(match error.temporary {
-                true => Disconnect::ServerError,
-                false => Disconnect::PermissionDenied,
+                true => DisconnectCode::ServerError,
+                false => DisconnectCode::PermissionDenied,
             });
-            self.why = error.message.into();
+            self.close_reason = error.message.into();
         } else if id != 0 {
-            let Refused { code, message, temporary } = &error;
-            self.reply(id, &ClientReply::Chosen { code: *code, message, temporary: *temporary });
+            let BackendError { code, message, temporary } = &error;
+            self.reply(
+                id,
+                &ClientReply::BackendError { code: *code, message, temporary: *temporary },
+            );
         }
     }
 }
 
 /// Reads a part of a result. If that fails, the operator learns why, and the client gets an error.
-pub(super) fn understood<T>(
+pub(super) fn check_hook_result<T>(
     backend: &Backend,
-    read: Result<T, TokenError>,
+    parsed: Result<T, TokenError>,
 ) -> Result<T, CommandRefusal> {
-    read.map_err(|error| {
-        backend.note(&Failure::Wrong(error.to_string()));
-        CommandRefusal::because(ErrorCode::Internal, WRONG)
+    parsed.map_err(|error| {
+        backend.log_error(&HookError::InvalidResponse(error.to_string()));
+        CommandRefusal::new(ErrorCode::Internal, INVALID_HOOK_RESPONSE)
     })
 }

@@ -1,13 +1,13 @@
 //! Identifies clients that connect, by their token or by the word of a backend.
 use bytes::Bytes;
 
-use crate::hooks::{Backend, Question};
+use crate::hooks::{Backend, HookRequest};
 use crate::protocol::client::command::ConnectRequest;
 use crate::protocol::codes::ErrorCode;
 
-use super::hooks::{BackendWord, SILENT, understood};
-use super::{CommandRefusal, Effects, Scene, Session};
-use crate::gateway::token::granted::{Connected, connected};
+use super::hooks::{BackendDecision, NO_HOOK_RESPONSE, check_hook_result};
+use super::{CommandRefusal, Context, Effects, Session};
+use crate::gateway::token::hook_results::{ConnectHookResult, parse_connect_result};
 
 impl Session {
     /// Finds out who the client is. `None` = that isn't known yet, or a backend has refused the client.
@@ -15,58 +15,63 @@ impl Session {
         &mut self,
         id: u32,
         request: &ConnectRequest<'_>,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
-    ) -> Result<Option<Connected>, CommandRefusal> {
+    ) -> Result<Option<ConnectHookResult>, CommandRefusal> {
         let mut identified = None;
-        if let Some(backend) = scene.rules.hooks.connect().filter(|_| request.token.is_empty()) {
+        if let Some(backend) = ctx.rules.hooks.connect().filter(|_| request.token.is_empty()) {
             let channels: Vec<_> = request.subs.keys().map(String::as_str).collect();
-            let question = Question {
+            let hook_request = HookRequest {
                 name: &request.name,
                 version: &request.version,
                 channels: &channels,
-                repeatable: true,
-                ..Question::default()
+                idempotent: true,
+                ..HookRequest::default()
             };
-            let Some(told) = self.consult(id, backend, question, scene, effects)? else {
+            let Some(decision) = self.call_hook(id, backend, hook_request, ctx, effects)? else {
                 return Ok(None);
             };
-            identified = scene.told_who(told, backend)?;
+            identified = ctx.identity_from_hook(decision, backend)?;
         }
-        let Connected { claims, data } = match identified {
-            Some(connected) => connected,
+        let ConnectHookResult { claims, data } = match identified {
+            Some(identity) => identity,
             None => {
-                let claims = self.login.authenticate(request, scene)?;
-                Connected { claims, data: Bytes::new() }
+                let claims = self.auth.authenticate(request, ctx)?;
+                ConnectHookResult { claims, data: Bytes::new() }
             }
         };
-        scene.must_fit(&claims.user)?;
-        scene.must_have_memory(claims.bytes())?;
-        Ok(Some(Connected { claims: claims.kept(&scene.rules.memory), data }))
+        ctx.check_user_id_len(&claims.user)?;
+        ctx.check_memory(claims.bytes())?;
+        Ok(Some(ConnectHookResult { claims: claims.tracked(&ctx.rules.memory), data }))
     }
 }
 
-impl Scene<'_> {
+impl Context<'_> {
     /// The user that a backend has named. `None`: it names nobody, and the client's token decides.
-    fn told_who(
+    fn identity_from_hook(
         self,
-        told: BackendWord,
+        decision: BackendDecision,
         backend: &Backend,
-    ) -> Result<Option<Connected>, CommandRefusal> {
-        let result = match told {
-            BackendWord::Allowed(Some(result)) => result,
+    ) -> Result<Option<ConnectHookResult>, CommandRefusal> {
+        let result = match decision {
+            BackendDecision::Allowed(Some(result)) => result,
             // Without an answer, a client that could come in later must not be turned away for good.
-            BackendWord::Nothing if !self.rules.allowed.anonymous && !self.rules.channels.dev => {
-                return Err(CommandRefusal::because(ErrorCode::Internal, SILENT));
+            BackendDecision::Skipped
+                if !self.rules.permissions.anonymous && !self.rules.channels.dev =>
+            {
+                return Err(CommandRefusal::new(ErrorCode::Internal, NO_HOOK_RESPONSE));
             }
-            BackendWord::Allowed(None) | BackendWord::Nothing => return Ok(None),
+            BackendDecision::Allowed(None) | BackendDecision::Skipped => return Ok(None),
         };
-        let read = connected(result.get(), self.unix_seconds()).and_then(|read| {
-            self.check_time(read.claims.lifetime.expires, self.rules.hooks.refresh().is_some())?;
-            Ok(read)
+        let parsed = parse_connect_result(result.get(), self.unix_seconds()).and_then(|parsed| {
+            self.check_hook_expiry(
+                parsed.claims.lifetime.expires_at,
+                self.rules.hooks.refresh().is_some(),
+            )?;
+            Ok(parsed)
         });
-        let read = understood(backend, read)?;
-        read.claims.unused.iter().for_each(|why| backend.note_unused(why));
-        Ok(Some(read))
+        let parsed = check_hook_result(backend, parsed)?;
+        parsed.claims.warning.iter().for_each(|reason| backend.log_ignored(reason));
+        Ok(Some(parsed))
     }
 }

@@ -2,19 +2,22 @@
 use std::sync::Arc;
 
 use crate::config::Namespace;
-use crate::config::rights::Right;
-use crate::delivery::event::Ask;
-use crate::hooks::{Backend, Failure, Question};
+use crate::config::permissions::Permission;
+use crate::delivery::event::RequestKind;
+use crate::hooks::{Backend, HookError, HookRequest};
 use crate::protocol::client::command::PublishRequest;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::{Message, TAG_BYTES_MAX};
-use crate::protocol::peer::Body;
-use crate::protocol::version::{is_allowed, key_of};
+use crate::protocol::peer::OperationBody;
+use crate::protocol::version::{is_allowed, version_key};
 
-use super::hooks::WRONG;
-use super::refusal::unreadable;
-use super::{Asked, CommandRefusal, Effects, Expects, Scene, Session, channel, namespace};
-use crate::gateway::token::granted::{Published, published};
+use super::hooks::INVALID_HOOK_RESPONSE;
+use super::refusal::invalid_payload;
+use super::{
+    CommandRefusal, Context, Effects, ExpectedReply, OutboundRequest, Session, namespace_of,
+    parse_channel,
+};
+use crate::gateway::token::hook_results::{PublishHookResult, parse_publish_result};
 
 /// Longest idempotency key in bytes, as for the server API.
 const KEY_BYTES_MAX: usize = 255;
@@ -24,66 +27,84 @@ impl Session {
         &mut self,
         id: u32,
         request: &PublishRequest<'_>,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
-        let channel = channel(&request.channel)?;
-        let namespace = namespace(&channel, scene)?;
-        let mut told = None;
+        let channel = parse_channel(&request.channel)?;
+        let namespace = namespace_of(&channel, ctx)?;
+        let mut hook_changes = None;
         let mut span =
-            self.inquiries.take_span().or_else(|| scene.rules.tracer.publish(None, &channel));
-        if let Some(backend) = scene.rules.hooks.of(&namespace.publish_hook) {
-            self.inquiries.lend_span(span);
-            let question = Question { channel: channel.as_str(), ..Question::default() };
-            let Some(answer) = self.consult(id, backend, question, scene, effects)? else {
+            self.hooks.take_span().or_else(|| ctx.rules.tracer.start_publish_span(None, &channel));
+        if let Some(backend) = ctx.rules.hooks.get(&namespace.publish_hook) {
+            self.hooks.store_span(span);
+            let hook_request = HookRequest { channel: channel.as_str(), ..HookRequest::default() };
+            let Some(decision) = self.call_hook(id, backend, hook_request, ctx, effects)? else {
                 return Ok(());
             };
-            told = answer.read(backend, published)?.map(|changes| (backend, changes));
-            span = self.inquiries.span_behind_answer(&channel, scene);
+            hook_changes =
+                decision.parse(backend, parse_publish_result)?.map(|changes| (backend, changes));
+            span = self.hooks.span_after_response(&channel, ctx);
         }
-        if told.is_none() {
-            self.requester(scene).must_have(Right::Publish, &channel, &namespace)?;
+        if hook_changes.is_none() {
+            self.request_builder(ctx).check_permission(
+                Permission::Publish,
+                &channel,
+                &namespace,
+            )?;
         }
         if !request.key.is_empty() {
-            return Err(CommandRefusal::because(ErrorCode::NotAvailable, "channels have no keys"));
+            return Err(CommandRefusal::new(ErrorCode::NotAvailable, "channels have no keys"));
         }
-        let data = request.data.ok_or_else(|| {
-            CommandRefusal::because(ErrorCode::BadRequest, "publish.data is missing")
-        })?;
+        let data = request
+            .data
+            .ok_or_else(|| CommandRefusal::new(ErrorCode::BadRequest, "publish.data is missing"))?;
         let message = Message {
-            data: data.carried().map_err(unreadable)?,
+            data: data.to_internal().map_err(invalid_payload)?,
             info: Some(self.subscriptions.info_in(&channel, &self.info)),
             tags: Default::default(),
-            time_ms: scene.unix_ms,
+            time_ms: ctx.unix_ms,
         };
-        let mut ask = match told {
-            Some((backend, changes)) => changed(message, changes, backend, &namespace, scene)?,
-            None => Ask::Operation(Body::Publish { message: Arc::new(message), key: None }),
+        let mut request_kind = match hook_changes {
+            Some((backend, changes)) => {
+                apply_hook_changes(message, changes, backend, &namespace, ctx)?
+            }
+            None => RequestKind::Operation(OperationBody::Publish {
+                message: Arc::new(message),
+                key: None,
+            }),
         };
-        if let (Some(span), Ask::Operation(Body::Publish { message, .. })) = (&span, &mut ask) {
-            span.mark(message);
+        if let (Some(span), RequestKind::Operation(OperationBody::Publish { message, .. })) =
+            (&span, &mut request_kind)
+        {
+            span.inject(message);
         }
-        let expects = Some(Expects::Publish { id, since_us: scene.unix_us, span });
-        let asked = Asked { channel, options: namespace.options(), ask, expects };
-        self.requests.ask(asked, &scene.rules.bounds, effects)
+        let expected_reply = Some(ExpectedReply::Publish { id, since_us: ctx.unix_us, span });
+        let outbound = OutboundRequest {
+            channel,
+            options: namespace.options(),
+            kind: request_kind,
+            expected_reply,
+        };
+        self.requests.send(outbound, &ctx.rules.bounds, effects)
     }
 }
 
 /// A publication with the changes that a backend wants.
-fn changed(
+fn apply_hook_changes(
     mut message: Message,
-    told: Published,
+    changes: PublishHookResult,
     backend: &Backend,
     namespace: &Namespace,
-    scene: Scene<'_>,
-) -> Result<Ask, CommandRefusal> {
-    let Published { data, tags, skip_history, idempotency_key, version, version_epoch } = told;
+    ctx: Context<'_>,
+) -> Result<RequestKind, CommandRefusal> {
+    let PublishHookResult { data, tags, skip_history, idempotency_key, version, version_epoch } =
+        changes;
     let has_history = namespace.options().is_stream();
-    let kept = has_history && !skip_history;
+    let is_stored = has_history && !skip_history;
     let tag_bytes: usize = tags.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let most = scene.rules.bounds.message_bytes();
-    let wrong = if data.len() > most {
-        format!("`data` has more than {most} bytes")
+    let max = ctx.rules.bounds.message_bytes();
+    let problem = if data.len() > max {
+        format!("`data` has more than {max} bytes")
     } else if tag_bytes > TAG_BYTES_MAX {
         format!("`tags` has more than {TAG_BYTES_MAX} bytes")
     } else if [&idempotency_key, &version_epoch].iter().any(|key| key.len() > KEY_BYTES_MAX) {
@@ -93,9 +114,9 @@ fn changed(
     } else {
         String::new()
     };
-    if !wrong.is_empty() {
-        backend.note(&Failure::Wrong(wrong));
-        return Err(CommandRefusal::because(ErrorCode::Internal, WRONG));
+    if !problem.is_empty() {
+        backend.log_error(&HookError::InvalidResponse(problem));
+        return Err(CommandRefusal::new(ErrorCode::Internal, INVALID_HOOK_RESPONSE));
     }
     if !data.is_empty() {
         message.data = data;
@@ -103,14 +124,16 @@ fn changed(
     message.tags = tags;
     let message = Arc::new(message);
     // A version counts where the history is kept.
-    let key = match if kept { version } else { 0 } {
+    let key = match if is_stored { version } else { 0 } {
         0 if idempotency_key.is_empty() => None,
         0 => Some(idempotency_key.into()),
-        version => Some(key_of(&version_epoch, version)),
+        version => Some(version_key(&version_epoch, version)),
     };
     Ok(match key {
-        Some(key) if has_history && skip_history => Ask::Operation(Body::Show { message, key }),
-        None if skip_history => Ask::Fanout(message),
-        key => Ask::Operation(Body::Publish { message, key }),
+        Some(key) if has_history && skip_history => {
+            RequestKind::Operation(OperationBody::PublishTransient { message, key })
+        }
+        None if skip_history => RequestKind::Fanout(message),
+        key => RequestKind::Operation(OperationBody::Publish { message, key }),
     })
 }

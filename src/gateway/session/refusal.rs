@@ -1,140 +1,152 @@
 //! Why a command isn't carried out, and what the client is told.
 use std::borrow::Cow;
 
-use super::Scene;
+use super::Context;
 use crate::config::channels::{Namespace, Table};
-use crate::gateway::limits::Over;
+use crate::gateway::limits::LimitExceeded;
 use crate::gateway::refusals::{Cause, Refusals};
 use crate::protocol::channel::Channel;
-use crate::protocol::codes::{Disconnect, ErrorCode};
+use crate::protocol::codes::{DisconnectCode, ErrorCode};
 use crate::protocol::payload::PayloadError;
 
 /// Letters of an explanation, which may quote the client.
-const WHY_MAX: usize = 300;
+const REASON_CHARS_MAX: usize = 300;
 
 /// Why a command isn't carried out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CommandRefusal {
-    pub(super) code: Code,
+    pub(super) code: RefusalCode,
     /// The mistake and how to correct it; empty if the code is enough.
-    pub(super) why: Cow<'static, str>,
+    pub(super) reason: Cow<'static, str>,
     /// The cause under which it is logged and counted, if it is.
     pub(super) cause: Option<Cause>,
     /// The user whom a refused token names. Nobody has proved to be that user.
-    pub(super) named: Option<Box<str>>,
+    pub(super) token_user: Option<Box<str>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Code {
+pub(super) enum RefusalCode {
     Error(ErrorCode),
-    Close(Disconnect),
+    Close(DisconnectCode),
 }
 
 impl CommandRefusal {
-    pub(super) fn because(code: impl Into<Code>, why: impl Into<Cow<'static, str>>) -> Self {
+    pub(super) fn new(code: impl Into<RefusalCode>, reason: impl Into<Cow<'static, str>>) -> Self {
         let code = code.into();
         let cause = match code {
-            Code::Error(ErrorCode::BadRequest) | Code::Close(Disconnect::BadRequest) => {
-                Some(Cause::Command)
+            RefusalCode::Error(ErrorCode::BadRequest)
+            | RefusalCode::Close(DisconnectCode::BadRequest) => Some(Cause::Command),
+            RefusalCode::Error(ErrorCode::LimitExceeded | ErrorCode::TooManyRequests) => {
+                Some(Cause::Rate)
             }
-            Code::Error(ErrorCode::LimitExceeded | ErrorCode::TooManyRequests) => Some(Cause::Rate),
-            Code::Error(ErrorCode::UnknownChannel) => Some(Cause::UnknownChannel),
-            Code::Error(ErrorCode::PermissionDenied) => Some(Cause::Permission),
-            Code::Error(ErrorCode::MethodNotFound | ErrorCode::NotAvailable) => {
+            RefusalCode::Error(ErrorCode::UnknownChannel) => Some(Cause::UnknownChannel),
+            RefusalCode::Error(ErrorCode::PermissionDenied) => Some(Cause::Permission),
+            RefusalCode::Error(ErrorCode::MethodNotFound | ErrorCode::NotAvailable) => {
                 Some(Cause::NotAvailable)
             }
             _ => None,
         };
-        let mut why = why.into();
-        if let Some((end, _)) = why.char_indices().nth(WHY_MAX) {
-            why.to_mut().truncate(end);
+        let mut reason = reason.into();
+        if let Some((end, _)) = reason.char_indices().nth(REASON_CHARS_MAX) {
+            reason.to_mut().truncate(end);
         }
-        Self { code, why, cause, named: None }
+        Self { code, reason, cause, token_user: None }
     }
 
-    pub(super) fn of(
-        code: impl Into<Code>,
-        why: impl Into<Cow<'static, str>>,
+    pub(super) fn with_cause(
+        code: impl Into<RefusalCode>,
+        reason: impl Into<Cow<'static, str>>,
         cause: Cause,
     ) -> Self {
-        Self { cause: Some(cause), ..Self::because(code, why) }
+        Self { cause: Some(cause), ..Self::new(code, reason) }
     }
 
     /// Counts and logs it, and remembers it for the user of the connection.
-    pub(super) fn note(&self, refusals: &Refusals, user: &str) {
-        let named = self.named.as_deref();
+    pub(super) fn record(&self, refusals: &Refusals, user: &str) {
+        let token_user = self.token_user.as_deref();
         if let Some(cause) = self.cause {
-            refusals.note_of(named.unwrap_or(user), cause, &self.why);
+            refusals.record_for_user(token_user.unwrap_or(user), cause, &self.reason);
         }
-        match (named, self.code) {
-            (Some(named), _) => refusals.remember(named, || {
-                format!("refused a client with a token of {named}: {}", self.why)
+        match (token_user, self.code) {
+            (Some(token_user), _) => refusals.record_incident(token_user, || {
+                format!("refused a client with a token of {token_user}: {}", self.reason)
             }),
-            (None, Code::Error(code)) => refusals.remember(user, || {
-                format!("refused a command of {user} with error {}: {}", code.code(), self.why)
+            (None, RefusalCode::Error(code)) => refusals.record_incident(user, || {
+                format!("refused a command of {user} with error {}: {}", code.code(), self.reason)
             }),
             // The end of the connection is remembered.
-            (None, Code::Close(_)) => {}
+            (None, RefusalCode::Close(_)) => {}
         }
     }
 }
 
-impl From<ErrorCode> for Code {
+impl From<ErrorCode> for RefusalCode {
     fn from(code: ErrorCode) -> Self {
         Self::Error(code)
     }
 }
 
-impl From<Disconnect> for Code {
-    fn from(code: Disconnect) -> Self {
+impl From<DisconnectCode> for RefusalCode {
+    fn from(code: DisconnectCode) -> Self {
         Self::Close(code)
     }
 }
 
 /// How a connection is closed whose client would get an error if it got replies.
-pub(super) fn closing(error: ErrorCode, cause: Option<Cause>) -> Disconnect {
+pub(super) fn close_code_for(error: ErrorCode, cause: Option<Cause>) -> DisconnectCode {
     match error {
-        ErrorCode::TokenExpired if cause == Some(Cause::TokenTime) => Disconnect::Expired,
+        ErrorCode::TokenExpired if cause == Some(Cause::TokenTime) => DisconnectCode::Expired,
         // No SDK gets another token, with longer and longer pauses. The client's own program decides.
-        ErrorCode::TokenExpired => Disconnect::InvalidToken,
-        ErrorCode::TooManyRequests => Disconnect::TooManyRequests,
-        ErrorCode::BadRequest => Disconnect::BadRequest,
-        error if error.temporary() => Disconnect::ServerError,
-        _ => Disconnect::PermissionDenied,
+        ErrorCode::TokenExpired => DisconnectCode::InvalidToken,
+        ErrorCode::TooManyRequests => DisconnectCode::TooManyRequests,
+        ErrorCode::BadRequest => DisconnectCode::BadRequest,
+        error if error.is_temporary() => DisconnectCode::ServerError,
+        _ => DisconnectCode::PermissionDenied,
     }
 }
 
 /// Refuses a command that is over a limit. The refusal is counted and logged already.
-pub(super) fn limited(code: impl Into<Code>, over: Over) -> CommandRefusal {
-    CommandRefusal { code: code.into(), why: over.to_string().into(), cause: None, named: None }
+pub(super) fn limit_refusal(
+    code: impl Into<RefusalCode>,
+    exceeded: LimitExceeded,
+) -> CommandRefusal {
+    CommandRefusal {
+        code: code.into(),
+        reason: exceeded.to_string().into(),
+        cause: None,
+        token_user: None,
+    }
 }
 
-pub(super) fn channel(name: &str) -> Result<Channel, CommandRefusal> {
+pub(super) fn parse_channel(name: &str) -> Result<Channel, CommandRefusal> {
     Channel::parse(name)
-        .map_err(|error| CommandRefusal::because(ErrorCode::BadRequest, error.to_string()))
+        .map_err(|error| CommandRefusal::new(ErrorCode::BadRequest, error.to_string()))
 }
 
 /// Refuses a payload that the parsers of other clients couldn't read.
-pub(super) fn unreadable(error: PayloadError) -> CommandRefusal {
-    CommandRefusal::because(ErrorCode::BadRequest, error.to_string())
+pub(super) fn invalid_payload(error: PayloadError) -> CommandRefusal {
+    CommandRefusal::new(ErrorCode::BadRequest, error.to_string())
 }
 
 /// The namespace of a channel.
-pub(super) fn namespace(channel: &Channel, scene: Scene<'_>) -> Result<Namespace, CommandRefusal> {
-    scene.rules.of(channel).ok_or_else(|| {
-        let table = scene.rules.channels.table(channel);
-        CommandRefusal::because(ErrorCode::UnknownChannel, format!("[{table}] isn't configured"))
+pub(super) fn namespace_of(
+    channel: &Channel,
+    ctx: Context<'_>,
+) -> Result<Namespace, CommandRefusal> {
+    ctx.rules.namespace(channel).ok_or_else(|| {
+        let table = ctx.rules.channels.table(channel);
+        CommandRefusal::new(ErrorCode::UnknownChannel, format!("[{table}] isn't configured"))
     })
 }
 
 /// A refusal because a setting of the channel's namespace is off.
-pub(super) fn switched_off(
+pub(super) fn setting_disabled(
     code: ErrorCode,
     channel: &Channel,
     setting: &str,
-    scene: Scene<'_>,
+    ctx: Context<'_>,
 ) -> CommandRefusal {
-    let why = match scene.rules.channels.table(channel) {
+    let reason = match ctx.rules.channels.table(channel) {
         Table::Status if setting == "allow_subscribe" => {
             format!(
                 "{channel} tells whether a user is connected, and client.allow_status isn't set"
@@ -143,32 +155,32 @@ pub(super) fn switched_off(
         Table::Status => format!("{channel} only tells whether a user is connected"),
         table => format!("{table}.{setting} isn't set"),
     };
-    CommandRefusal::because(code, why)
+    CommandRefusal::new(code, reason)
 }
 
 /// The refusal of something about which a backend would have to decide for a client of another protocol.
-pub(super) fn unasked(hook: &str) -> CommandRefusal {
-    let why = format!("its {hook} isn't asked for clients of other protocols");
-    CommandRefusal::because(ErrorCode::PermissionDenied, why)
+pub(super) fn hook_unsupported(hook: &str) -> CommandRefusal {
+    let reason = format!("its {hook} isn't asked for clients of other protocols");
+    CommandRefusal::new(ErrorCode::PermissionDenied, reason)
 }
 
-impl Scene<'_> {
+impl Context<'_> {
     /// Refuses a user id that is too long.
-    pub(super) fn must_fit(self, user: &str) -> Result<(), CommandRefusal> {
-        let (bytes, most) = (user.len(), self.rules.bounds.user_bytes_max);
-        if bytes <= most as usize {
+    pub(super) fn check_user_id_len(self, user: &str) -> Result<(), CommandRefusal> {
+        let (bytes, max) = (user.len(), self.rules.bounds.user_bytes_max);
+        if bytes <= max as usize {
             return Ok(());
         }
-        let why = format!("the user id has {bytes} bytes; at most {most} are allowed");
-        Err(CommandRefusal::of(Disconnect::InvalidToken, why, Cause::TokenClaim))
+        let reason = format!("the user id has {bytes} bytes; at most {max} are allowed");
+        Err(CommandRefusal::with_cause(DisconnectCode::InvalidToken, reason, Cause::TokenClaim))
     }
 
     /// Refuses what would make the node keep so many more bytes for a client than it has room for.
-    pub(super) fn must_have_memory(self, bytes: usize) -> Result<(), CommandRefusal> {
-        if self.rules.memory.has_room_for_client(bytes) {
+    pub(super) fn check_memory(self, bytes: usize) -> Result<(), CommandRefusal> {
+        if self.rules.memory.has_client_capacity(bytes) {
             return Ok(());
         }
-        let why = "this node is near `memory_max` and keeps nothing more for clients";
-        Err(CommandRefusal::of(ErrorCode::NoMemory, why, Cause::Memory))
+        let reason = "this node is near `memory_max` and keeps nothing more for clients";
+        Err(CommandRefusal::with_cause(ErrorCode::NoMemory, reason, Cause::Memory))
     }
 }

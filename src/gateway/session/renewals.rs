@@ -3,29 +3,31 @@
 //! backend decides anew.
 use std::sync::Arc;
 
-use crate::hooks::{Backend, HookAnswer, Question, Verdict};
+use crate::hooks::{Backend, Decision, HookRequest, HookResult};
 use crate::protocol::channel::Channel;
-use crate::protocol::codes::Disconnect;
+use crate::protocol::codes::DisconnectCode;
 
-use super::hooks::{Inquiry, Matter, understood};
-use super::{Effects, Scene, Session};
+use super::hooks::{BackendCall, CallSubject, check_hook_result};
+use super::{Context, Effects, Session};
 use crate::gateway::rules::Rules;
 use crate::gateway::token::TokenError;
-use crate::gateway::token::granted::{Renewed, renewed};
+use crate::gateway::token::hook_results::{RefreshHookResult, parse_refresh_result};
 
 /// Seconds for which something goes on without an answer, if its hook is skipped then.
 const GRACE_SECONDS: u64 = 60;
 
 impl Session {
     /// Everything that a backend renews, with the second of the Unix epoch at which to ask.
-    fn renewals(&self, rules: &Rules) -> impl Iterator<Item = (Matter, u64)> {
+    fn renewals(&self, rules: &Rules) -> impl Iterator<Item = (CallSubject, u64)> {
         let subscriptions = self.subscriptions.all.iter().filter_map(|(channel, subscription)| {
             let lifetime = &subscription.grant.as_ref()?.lifetime;
-            Some((Matter::Subscription(channel.clone()), lifetime))
+            Some((CallSubject::Subscription(channel.clone()), lifetime))
         });
-        let all = std::iter::once((Matter::Connection, &self.login.lifetime)).chain(subscriptions);
-        let renewed = all.filter_map(|(about, lifetime)| Some((about, lifetime.renewal()?)));
-        renewed.filter(|(about, _)| rules.renewer(about).is_some())
+        let all =
+            std::iter::once((CallSubject::Connection, &self.auth.lifetime)).chain(subscriptions);
+        let scheduled =
+            all.filter_map(|(subject, lifetime)| Some((subject, lifetime.next_renewal()?)));
+        scheduled.filter(|(subject, _)| rules.refresh_backend(subject).is_some())
     }
 
     /// When a backend must next be asked whether something goes on, in seconds of the Unix epoch.
@@ -37,75 +39,78 @@ impl Session {
     }
 
     /// Asks about everything whose time is over.
-    pub(in crate::gateway) fn renew(&mut self, scene: Scene<'_>, effects: &mut Effects) {
-        let (now, client) = (scene.unix_seconds(), self.info.client.to_string());
-        let due: Vec<_> = self.renewals(scene.rules).filter(|(_, at)| *at <= now).collect();
-        for (about, _) in due {
-            let Some(backend) = scene.rules.renewer(&about) else { continue };
-            let question = Question {
+    pub(in crate::gateway) fn request_renewals(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+        let (now, client) = (ctx.unix_seconds(), self.info.client.to_string());
+        let due: Vec<_> = self.renewals(ctx.rules).filter(|(_, at)| *at <= now).collect();
+        for (subject, _) in due {
+            let Some(backend) = ctx.rules.refresh_backend(&subject) else { continue };
+            let hook_request = HookRequest {
                 client: &client,
                 user: Some(&self.info.user),
                 transport: effects.wire.transport(),
                 protocol: effects.wire.protocol(),
-                channel: about.channel().map_or("", Channel::as_str),
-                meta: self.login.credentials.meta(),
-                repeatable: true,
-                ..Question::default()
+                channel: subject.channel().map_or("", Channel::as_str),
+                meta: self.auth.credentials.meta(),
+                idempotent: true,
+                ..HookRequest::default()
             };
-            let Ok(call) = backend.call(&question, self.inquiries.headers()) else { continue };
-            let lifetime = match about.channel() {
+            let Ok(call) = backend.prepare(&hook_request, self.hooks.headers()) else { continue };
+            let lifetime = match subject.channel() {
                 Some(channel) => self.subscriptions.lifetime_mut(channel),
-                None => Some(&mut self.login.lifetime),
+                None => Some(&mut self.auth.lifetime),
             };
-            lifetime.into_iter().for_each(|lifetime| lifetime.note_asked(now));
-            effects.inquiries.push(Inquiry { backend: backend.clone(), call, about });
+            lifetime.into_iter().for_each(|lifetime| lifetime.record_renewal_attempt(now));
+            effects.backend_calls.push(BackendCall { backend: backend.clone(), call, subject });
         }
-        effects.ends_anew = true;
+        effects.expiry_changed = true;
     }
 
     /// Takes the answer about a connection or a subscription.
-    pub(in crate::gateway) fn renewed(
+    pub(in crate::gateway) fn handle_renewal(
         &mut self,
-        about: &Matter,
-        answer: HookAnswer,
-        scene: Scene<'_>,
+        subject: &CallSubject,
+        response: HookResult,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let Some(backend) = scene.rules.renewer(about) else { return };
-        let renewed = match answer {
-            Ok(Verdict::Allowed(Some(result), _)) => {
-                let renewed = understood(backend, renewed(result.get())).ok();
-                let unused = renewed.iter().flat_map(|renewed| &renewed.unused);
-                unused.for_each(|why| backend.note_unused(why));
-                renewed
+        let Some(backend) = ctx.rules.refresh_backend(subject) else { return };
+        let renewal = match response {
+            Ok(Decision::Allowed(Some(result), _)) => {
+                let renewal = check_hook_result(backend, parse_refresh_result(result.get())).ok();
+                let unused = renewal.iter().flat_map(|renewal| &renewal.warning);
+                unused.for_each(|reason| backend.log_ignored(reason));
+                renewal
             }
             // Without a result, nothing says that it goes on.
-            Ok(_) => Some(Renewed { expired: true, ..Renewed::default() }),
+            Ok(_) => Some(RefreshHookResult { expired: true, ..RefreshHookResult::default() }),
             Err(_) => None,
         };
         let skipped = || {
-            let expires = Some(scene.unix_seconds() + GRACE_SECONDS);
-            backend.is_skipped_on_failure().then(|| Renewed { expires, ..Renewed::default() })
+            let expires_at = Some(ctx.unix_seconds() + GRACE_SECONDS);
+            backend
+                .is_skipped_on_failure()
+                .then(|| RefreshHookResult { expires_at, ..RefreshHookResult::default() })
         };
         // A backend that gave no answer is asked again, until the time is over for good.
-        let Some(renewed) = renewed.or_else(skipped) else { return };
-        effects.ends_anew = true;
-        match about.channel() {
-            Some(channel) if renewed.expired => self.end_subscription(channel, scene, effects),
-            None if renewed.expired => effects.close = Some(Disconnect::Expired),
-            channel => self.go_on(channel, renewed, scene, effects),
+        let Some(renewal) = renewal.or_else(skipped) else { return };
+        effects.expiry_changed = true;
+        match subject.channel() {
+            Some(channel) if renewal.expired => self.expire_subscription(channel, ctx, effects),
+            None if renewal.expired => effects.close = Some(DisconnectCode::Expired),
+            channel => self.apply_renewal(channel, renewal, ctx, effects),
         }
     }
 
     /// Lets a subscription go on, or the connection.
-    fn go_on(
+    fn apply_renewal(
         &mut self,
         channel: Option<&Channel>,
-        renewed: Renewed,
-        scene: Scene<'_>,
+        renewal: RefreshHookResult,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let shown = renewed.info.is_some().then(|| self.subscriptions.shown(&self.info, scene));
+        let presence_before =
+            renewal.info.is_some().then(|| self.subscriptions.presence_infos(&self.info, ctx));
         let (lifetime, info) = match channel {
             Some(channel) => {
                 let subscription = self.subscriptions.all.get_mut(channel);
@@ -113,21 +118,21 @@ impl Session {
                 (&mut grant.lifetime, &mut grant.info)
             }
             None => {
-                if let Some(meta) = renewed.meta {
-                    self.login.credentials.meta = Some(scene.rules.memory.kept(meta));
+                if let Some(meta) = renewal.meta {
+                    self.auth.credentials.meta = Some(ctx.rules.memory.track_client_bytes(meta));
                 }
-                (&mut self.login.lifetime, &mut self.info.conn_info)
+                (&mut self.auth.lifetime, &mut self.info.conn_info)
             }
         };
-        lifetime.renew(renewed.expires);
-        if let Some((new, shown)) = renewed.info.zip(shown) {
-            *info = scene.rules.memory.kept(new);
-            self.subscriptions.show_anew(&shown, &self.info, scene, effects);
+        lifetime.renew(renewal.expires_at);
+        if let Some((new, presence_before)) = renewal.info.zip(presence_before) {
+            *info = ctx.rules.memory.track_client_bytes(new);
+            self.subscriptions.update_presence(&presence_before, &self.info, ctx, effects);
         }
     }
 }
 
-impl Matter {
+impl CallSubject {
     /// The channel of a subscription.
     fn channel(&self) -> Option<&Channel> {
         match self {
@@ -139,23 +144,29 @@ impl Matter {
 
 impl Rules {
     /// The backend that is asked whether a connection or a subscription goes on.
-    fn renewer(&self, about: &Matter) -> Option<&Arc<Backend>> {
-        let Some(channel) = about.channel() else { return self.hooks.refresh() };
-        self.hooks.of(&self.channels.of(channel)?.sub_refresh_hook)
+    fn refresh_backend(&self, subject: &CallSubject) -> Option<&Arc<Backend>> {
+        let Some(channel) = subject.channel() else { return self.hooks.refresh() };
+        self.hooks.get(&self.channels.of(channel)?.sub_refresh_hook)
     }
 
     /// Whether a backend is asked about subscriptions to this channel whose time is over.
-    pub(super) fn renews(&self, channel: &Channel) -> bool {
+    pub(super) fn has_sub_refresh_hook(&self, channel: &Channel) -> bool {
         let namespace = self.channels.of(channel);
-        namespace.is_some_and(|it| self.hooks.of(&it.sub_refresh_hook).is_some())
+        namespace.is_some_and(|it| self.hooks.get(&it.sub_refresh_hook).is_some())
     }
 }
 
-impl Scene<'_> {
+impl Context<'_> {
     /// Refuses an end that a backend has set and that is over. If nobody renews what has ended, the client would come
     /// again and again.
-    pub(super) fn check_time(self, end: Option<u64>, renewed: bool) -> Result<(), TokenError> {
-        let ago = end.filter(|_| !renewed).and_then(|end| self.unix_seconds().checked_sub(end));
+    pub(super) fn check_hook_expiry(
+        self,
+        expires_at: Option<u64>,
+        renewable: bool,
+    ) -> Result<(), TokenError> {
+        let ago = expires_at
+            .filter(|_| !renewable)
+            .and_then(|expires_at| self.unix_seconds().checked_sub(expires_at));
         match ago {
             Some(ago) => Err(TokenError::Claim(format!("expire_at was {ago} s ago"))),
             None => Ok(()),

@@ -1,26 +1,26 @@
 //! The subscriptions of a connection, whoever began them, and the attempts to begin them.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::delivery::event::{Ask, Recover};
+use crate::delivery::event::{Recover, RequestKind};
 use crate::mutant::{Rule, without};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::client::Push;
-use crate::protocol::codes::{ErrorCode, Unsubscribe};
+use crate::protocol::codes::{ErrorCode, UnsubscribeCode};
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::ClientInfo;
 use crate::small_map::SmallMap;
 
-use super::requests::too_many;
-use super::subscribe::AskedBy;
+use super::requests::too_many_requests;
+use super::subscribe::PendingSubscribe;
 use super::{
-    Asked, ClientSubscription, CommandRefusal, Effects, Kind, Scene, SubscriptionState,
-    WantedPublications,
+    ClientSubscription, CommandRefusal, Context, Effects, OutboundRequest, SubscribeParams,
+    SubscriptionKind, SubscriptionState,
 };
 use crate::gateway::rules::Rules;
 use crate::gateway::token::Lifetime;
 
-/// See [`ClientSubscriptions::shown`].
-type Shown = BTreeMap<Channel, (ClientInfo, ChannelOptions)>;
+/// See [`ClientSubscriptions::presence_infos`].
+type PresenceInfos = BTreeMap<Channel, (ClientInfo, ChannelOptions)>;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -28,24 +28,24 @@ pub(in crate::gateway) struct ClientSubscriptions {
     pub(super) all: SmallMap<Channel, ClientSubscription>,
     /// Counts the attempts.
     attempts: u64,
-    crossed: Option<Box<CrossedAttempts>>,
+    racing: Option<Box<RacingAttempts>>,
 }
 
 /// Attempts that other commands or orders have crossed. Few connections ever have any.
 #[derive(Debug, Default)]
-struct CrossedAttempts {
+struct RacingAttempts {
     /// Further subscribe commands that get the answer to an attempt. SDKs of some versions take the first
     /// answer for a channel as the answer to their last command, so all commands get the same.
-    doubles: Vec<(u64, u32)>,
+    duplicates: Vec<(u64, u32)>,
     /// Attempts of the client that the server ended before they had an answer.
-    withdrawn: BTreeSet<u64>,
+    aborted: BTreeSet<u64>,
 }
 
 /// The commands that get the answer to an attempt.
-pub(super) struct AnsweredCommands {
+pub(super) struct WaitingCommands {
     pub(super) ids: Vec<u32>,
     /// Whether the client has unsubscribed since.
-    pub(super) dropped: bool,
+    pub(super) cancelled: bool,
 }
 
 impl ClientSubscriptions {
@@ -54,21 +54,21 @@ impl ClientSubscriptions {
         &mut self,
         channel: &Channel,
         client: ClientId,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Option<ClientSubscription> {
         let subscription = self.all.remove(channel)?;
         if subscription.state.is_attached() {
-            effects.let_go(channel.clone(), client, scene);
+            effects.detach(channel.clone(), client, ctx);
         }
         Some(subscription)
     }
 
     /// Removes all and stops their deliveries.
-    pub(super) fn end(&mut self, client: ClientId, scene: Scene<'_>, effects: &mut Effects) {
+    pub(super) fn remove_all(&mut self, client: ClientId, ctx: Context<'_>, effects: &mut Effects) {
         for (channel, subscription) in std::mem::take(&mut self.all) {
             if subscription.state.is_attached() {
-                effects.let_go(channel, client, scene);
+                effects.detach(channel, client, ctx);
             }
         }
     }
@@ -84,34 +84,37 @@ impl ClientSubscriptions {
     pub(super) fn is_subscriber(&self, channel: &Channel) -> bool {
         self.all
             .get(channel)
-            .is_some_and(|it| !matches!(it.state, SubscriptionState::Dropped { .. }))
+            .is_some_and(|it| !matches!(it.state, SubscriptionState::Cancelled { .. }))
     }
 
-    /// Refuses a subscription of the client's own if it has one already, or `most` others. `gives_way`: one that the
+    /// Refuses a subscription of the client's own if it has one already, or `max` others. `is_replaceable`: one that the
     /// server began doesn't count.
-    pub(super) fn must_have_place(
+    pub(super) fn check_can_add(
         &mut self,
         channel: &Channel,
-        gives_way: bool,
-        most: usize,
+        is_replaceable: bool,
+        max: usize,
     ) -> Result<(), CommandRefusal> {
         match self.all.get(channel) {
             // The owner no longer counts the client as subscribed, so it may subscribe again.
             Some(subscription) if !subscription.state.is_attached() => {}
-            Some(ClientSubscription { kind: Kind::ServerSide, .. }) if gives_way => {}
+            Some(ClientSubscription { kind: SubscriptionKind::ServerSide, .. })
+                if is_replaceable => {}
             // The client has given up its earlier command: an SDK doesn't ask twice.
             Some(ClientSubscription {
                 kind,
-                state: SubscriptionState::Asked { .. } | SubscriptionState::Dropped { .. },
+                state: SubscriptionState::Pending { .. } | SubscriptionState::Cancelled { .. },
                 ..
-            }) if *kind != Kind::ServerSide => {}
-            Some(_) => return Err(CommandRefusal::because(ErrorCode::AlreadySubscribed, "")),
-            None if self.count() >= most => {
+            }) if *kind != SubscriptionKind::ServerSide => {}
+            Some(_) => return Err(CommandRefusal::new(ErrorCode::AlreadySubscribed, "")),
+            None if self.count() >= max => {
                 // Subscriptions that never came again make room.
-                self.all.retain(|_, subscription| subscription.state != SubscriptionState::Awaited);
-                if self.count() >= most {
-                    let why = format!("the client has {most} channels already");
-                    return Err(CommandRefusal::because(ErrorCode::LimitExceeded, why));
+                self.all.retain(|_, subscription| {
+                    subscription.state != SubscriptionState::AwaitingResubscribe
+                });
+                if self.count() >= max {
+                    let reason = format!("the client has {max} channels already");
+                    return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));
                 }
             }
             None => {}
@@ -120,124 +123,128 @@ impl ClientSubscriptions {
     }
 
     /// The server-side subscriptions for which the cores must be asked again.
-    pub(super) fn unready(&self) -> impl Iterator<Item = (&Channel, &WantedPublications)> {
+    pub(super) fn not_ready(&self) -> impl Iterator<Item = (&Channel, &SubscribeParams)> {
         self.all.iter().filter_map(|(channel, subscription)| match &subscription.state {
-            SubscriptionState::Unready { wanted } => Some((channel, &**wanted)),
+            SubscriptionState::NotReady { params } => Some((channel, &**params)),
             _ => None,
         })
     }
 
     /// Whether there are any such.
-    pub(in crate::gateway) fn has_unready(&self) -> bool {
-        self.unready().next().is_some()
+    pub(in crate::gateway) fn needs_retry(&self) -> bool {
+        self.not_ready().next().is_some()
     }
 
     /// Counts the channels to which the client is subscribed or is about to be.
     fn count(&self) -> usize {
         self.all
             .values()
-            .filter(|it| !matches!(it.state, SubscriptionState::Dropped { .. }))
+            .filter(|it| !matches!(it.state, SubscriptionState::Cancelled { .. }))
             .count()
     }
 
     /// Whether the session has already asked the cores for the same subscription. Their answer then counts
-    /// for this command, too. `most`: how many commands may wait so.
-    pub(super) fn ask_again(
+    /// for this command, too. `max`: how many commands may wait so.
+    pub(super) fn coalesce(
         &mut self,
         id: u32,
         channel: &Channel,
-        kind: Kind,
-        wanted: &WantedPublications,
-        most: usize,
+        kind: SubscriptionKind,
+        params: &SubscribeParams,
+        max: usize,
     ) -> Result<bool, CommandRefusal> {
-        let asked = self.all.get_mut(channel).filter(|subscription| subscription.kind == kind);
-        let Some(subscription) = asked else { return Ok(false) };
-        let (SubscriptionState::Asked { attempt, wanted: before }
-        | SubscriptionState::Dropped { attempt, wanted: before }) = &subscription.state
+        let existing = self.all.get_mut(channel).filter(|subscription| subscription.kind == kind);
+        let Some(subscription) = existing else { return Ok(false) };
+        let (SubscriptionState::Pending { attempt, params: previous }
+        | SubscriptionState::Cancelled { attempt, params: previous }) = &subscription.state
         else {
             return Ok(false);
         };
         // The answer suits other wishes, too: they only say what of it the client gets.
-        if before.from != wanted.from {
+        if previous.from != params.from {
             return Ok(false);
         }
-        let doubles = &mut self.crossed.get_or_insert_default().doubles;
-        if doubles.len() >= most {
-            return Err(too_many());
+        let duplicates = &mut self.racing.get_or_insert_default().duplicates;
+        if duplicates.len() >= max {
+            return Err(too_many_requests());
         }
         let attempt = *attempt;
-        subscription.state = SubscriptionState::Asked { attempt, wanted: Box::new(wanted.clone()) };
-        doubles.push((attempt, id));
+        subscription.state =
+            SubscriptionState::Pending { attempt, params: Box::new(params.clone()) };
+        duplicates.push((attempt, id));
         Ok(true)
     }
 
     /// Finds out whom the answer to an attempt concerns. `None` = nobody any more, and the client has been told why.
-    pub(super) fn answered(
+    pub(super) fn resolve_attempt(
         &mut self,
-        asked: &AskedBy,
+        subscribe: &PendingSubscribe,
         effects: &mut Effects,
-    ) -> Option<AnsweredCommands> {
-        let doubles = self.crossed.iter_mut().flat_map(|crossed| {
-            crossed.doubles.extract_if(.., |(attempt, _)| *attempt == asked.attempt)
+    ) -> Option<WaitingCommands> {
+        let duplicates = self.racing.iter_mut().flat_map(|racing| {
+            racing.duplicates.extract_if(.., |(attempt, _)| *attempt == subscribe.attempt)
         });
-        let ids: Vec<_> = std::iter::once(asked.id).chain(doubles.map(|(_, id)| id)).collect();
-        let (attempt, dropped) = match self.all.get(&asked.channel).map(|it| &it.state) {
-            Some(SubscriptionState::Asked { attempt, .. }) => (*attempt, false),
-            Some(SubscriptionState::Dropped { attempt, .. }) => (*attempt, true),
+        let ids: Vec<_> =
+            std::iter::once(subscribe.id).chain(duplicates.map(|(_, id)| id)).collect();
+        let (attempt, cancelled) = match self.all.get(&subscribe.channel).map(|it| &it.state) {
+            Some(SubscriptionState::Pending { attempt, .. }) => (*attempt, false),
+            Some(SubscriptionState::Cancelled { attempt, .. }) => (*attempt, true),
             _ => {
                 // SDKs try again after an internal error, but not after `PermissionDenied`. They ignored the push that
                 // told them of the end, because they weren't subscribed yet.
-                let crossed = self.crossed.as_mut();
-                let ended = match crossed.is_some_and(|it| it.withdrawn.remove(&asked.attempt)) {
-                    false => {
-                        CommandRefusal::because(ErrorCode::Internal, "it ended before it began")
+                let racing = self.racing.as_mut();
+                let refusal = match racing.is_some_and(|it| it.aborted.remove(&subscribe.attempt)) {
+                    false => CommandRefusal::new(ErrorCode::Internal, "it ended before it began"),
+                    true => {
+                        CommandRefusal::new(ErrorCode::PermissionDenied, "the server has ended it")
                     }
-                    true => CommandRefusal::because(
-                        ErrorCode::PermissionDenied,
-                        "the server has ended it",
-                    ),
                 };
-                ids.iter().for_each(|id| effects.refuse(*id, ended.clone()));
+                ids.iter().for_each(|id| effects.refuse(*id, refusal.clone()));
                 return None;
             }
         };
-        if attempt == asked.attempt {
-            return Some(AnsweredCommands { ids, dropped });
+        if attempt == subscribe.attempt {
+            return Some(WaitingCommands { ids, cancelled });
         }
         // The client has asked for something else since. The answer to that is for all its commands.
-        self.crossed
+        self.racing
             .get_or_insert_default()
-            .doubles
+            .duplicates
             .extend(ids.into_iter().map(|id| (attempt, id)));
         None
     }
 
     /// Notes that the server has ended an attempt of the client.
-    pub(super) fn withdraw(&mut self, attempt: u64) {
-        self.crossed.get_or_insert_default().withdrawn.insert(attempt);
+    pub(super) fn abort_attempt(&mut self, attempt: u64) {
+        self.racing.get_or_insert_default().aborted.insert(attempt);
     }
 
-    /// Stops deliveries of a stream that can't continue from the client's position. [`Self::tell_lapsed`]
+    /// Stops deliveries of a stream that can't continue from the client's position. [`Self::send_resubscribe`]
     /// will make the client subscribe again.
-    pub(in crate::gateway) fn lapse(
+    pub(in crate::gateway) fn invalidate(
         &mut self,
         channel: &Channel,
         client: ClientId,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
         let Some(subscription) = self.all.get_mut(channel) else { return };
-        subscription.state = SubscriptionState::Lapsed;
-        effects.let_go(channel.clone(), client, scene);
+        subscription.state = SubscriptionState::Invalidated;
+        effects.detach(channel.clone(), client, ctx);
     }
 
     /// Makes the client subscribe again, unless it has ended or renewed the subscription itself.
-    pub(in crate::gateway) fn tell_lapsed(&mut self, channel: &Channel, effects: &mut Effects) {
-        let lapsed = self.all.get_mut(channel).filter(|it| it.state == SubscriptionState::Lapsed);
-        if let Some(subscription) = lapsed {
-            subscription.state = SubscriptionState::Awaited;
-            let why = Unsubscribe::InsufficientState;
-            effects.push(&Push::Unsubscribe { channel: channel.as_str(), why });
+    pub(in crate::gateway) fn send_resubscribe(
+        &mut self,
+        channel: &Channel,
+        effects: &mut Effects,
+    ) {
+        let invalidated =
+            self.all.get_mut(channel).filter(|it| it.state == SubscriptionState::Invalidated);
+        if let Some(subscription) = invalidated {
+            subscription.state = SubscriptionState::AwaitingResubscribe;
+            let reason = UnsubscribeCode::InsufficientState;
+            effects.push(&Push::Unsubscribe { channel: channel.as_str(), reason });
         }
     }
 
@@ -247,12 +254,18 @@ impl ClientSubscriptions {
     }
 
     /// When subscriptions end that have an end, in seconds of the Unix epoch.
-    pub(in crate::gateway) fn ends(&self, rules: &Rules) -> impl Iterator<Item = (&Channel, u64)> {
+    pub(in crate::gateway) fn expiries(
+        &self,
+        rules: &Rules,
+    ) -> impl Iterator<Item = (&Channel, u64)> {
         self.all.iter().filter_map(|(channel, subscription)| {
             let lifetime = subscription.grant.as_ref()?.lifetime;
-            lifetime.expires?;
-            let renewed = rules.renews(channel);
-            Some((channel, lifetime.ends_at(renewed, rules.times.expired_subscription)?))
+            lifetime.expires_at?;
+            let renewable = rules.has_sub_refresh_hook(channel);
+            Some((
+                channel,
+                lifetime.closes_at(renewable, rules.timeouts.subscription_expiry_grace)?,
+            ))
         })
     }
 
@@ -262,43 +275,55 @@ impl ClientSubscriptions {
     }
 
     /// How others see the client in each channel to which it is subscribed, with the channel's options.
-    pub(super) fn shown(&self, client: &ClientInfo, scene: Scene<'_>) -> Shown {
+    pub(super) fn presence_infos(&self, client: &ClientInfo, ctx: Context<'_>) -> PresenceInfos {
         let active = self.all.iter().filter(|(_, it)| it.state == SubscriptionState::Active);
-        let shown = active.filter_map(|(channel, subscription)| {
-            let namespace = scene.rules.of(channel)?;
-            let info = subscription.shown(client, &namespace)?;
+        let infos = active.filter_map(|(channel, subscription)| {
+            let namespace = ctx.rules.namespace(channel)?;
+            let info = subscription.presence_info(client, &namespace)?;
             Some((channel.clone(), (info, namespace.options())))
         });
-        shown.collect()
+        infos.collect()
     }
 
-    /// Tells the owners how others see the client now, where that was different `before`. An owner that knows the
+    /// Tells the owners how others see the client now, where that was different `previous`. An owner that knows the
     /// client replaces what it has, and tells nobody that the client joins.
-    pub(super) fn show_anew(
+    pub(super) fn update_presence(
         &self,
-        before: &Shown,
+        before: &PresenceInfos,
         client: &ClientInfo,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let now = self.shown(client, scene).into_iter();
-        for (channel, (info, options)) in now.filter(|(it, shown)| before.get(it) != Some(shown)) {
+        let current = self.presence_infos(client, ctx).into_iter();
+        for (channel, (info, options)) in
+            current.filter(|(it, entry)| before.get(it) != Some(entry))
+        {
             let (client, recover) = (client.client, Recover::No);
-            let ask = Ask::Subscribe { client, info: Some(info), recover };
-            effects.asks.push(Asked { channel, options, ask, expects: None });
+            let request_kind = RequestKind::Subscribe { client, info: Some(info), recover };
+            effects.requests.push(OutboundRequest {
+                channel,
+                options,
+                kind: request_kind,
+                expected_reply: None,
+            });
         }
     }
 }
 
 impl Effects {
     /// Stops deliveries, here and from the owner.
-    pub(super) fn let_go(&mut self, channel: Channel, client: ClientId, scene: Scene<'_>) {
-        self.left.push(channel.clone());
-        if without(Rule::EndIsTold) {
+    pub(super) fn detach(&mut self, channel: Channel, client: ClientId, ctx: Context<'_>) {
+        self.unsubscribed.push(channel.clone());
+        if without(Rule::ReportUnsubscribe) {
             return;
         }
         // The namespace may be gone since the client subscribed. The cores don't need its options for this.
-        let options = scene.rules.of(&channel).map(|n| n.options()).unwrap_or_default();
-        self.asks.push(Asked { channel, options, ask: Ask::Unsubscribe { client }, expects: None });
+        let options = ctx.rules.namespace(&channel).map(|n| n.options()).unwrap_or_default();
+        self.requests.push(OutboundRequest {
+            channel,
+            options,
+            kind: RequestKind::Unsubscribe { client },
+            expected_reply: None,
+        });
     }
 }

@@ -2,24 +2,24 @@
 use slab::Slab;
 
 use super::subscriptions::HubSubscriber;
-use crate::gateway::attendance::{ATTENDEES_MAX, Attendee};
 use crate::gateway::connection::{Connection, ConnectionKey};
-use crate::gateway::dialect::Reception;
-use crate::gateway::laggards::{self, Looked};
-use crate::gateway::session::Kind;
+use crate::gateway::dialect::DialectAcceptor;
+use crate::gateway::session::SubscriptionKind;
+use crate::gateway::slow_consumers::{self, ScanPage};
+use crate::gateway::subscriber_list::{LISTED_SUBSCRIBERS_MAX, SubscriberInfo};
 use crate::protocol::channel::Channel;
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Connections<S> {
     /// Each in a box. One block for all would be copied as it grows, and the allocator keeps the old copies.
-    pub(super) places: Slab<Box<Connection<S>>>,
+    pub(super) slab: Slab<Box<Connection<S>>>,
     generation: u32,
 }
 
 impl<S> Connections<S> {
     pub(super) fn new() -> Self {
-        Self { places: Slab::new(), generation: 0 }
+        Self { slab: Slab::new(), generation: 0 }
     }
 
     /// Adds a connection, which is made for its key.
@@ -28,74 +28,74 @@ impl<S> Connections<S> {
         make: impl FnOnce(ConnectionKey) -> Connection<S>,
     ) -> &mut Connection<S> {
         self.generation = self.generation.wrapping_add(1);
-        let place = self.places.vacant_entry();
-        let key = ConnectionKey { index: place.key(), generation: self.generation };
-        place.insert(Box::new(make(key)))
+        let entry = self.slab.vacant_entry();
+        let key = ConnectionKey { index: entry.key(), generation: self.generation };
+        entry.insert(Box::new(make(key)))
     }
 
     pub(super) fn get_mut(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
-        self.places.get_mut(key.index).map(Box::as_mut).filter(|connection| connection.key == key)
+        self.slab.get_mut(key.index).map(Box::as_mut).filter(|connection| connection.key == key)
     }
 
     /// A connection that isn't closing.
-    pub(super) fn open(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
+    pub(super) fn get_open(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
         self.get_mut(key).filter(|connection| !connection.closing)
     }
 
     pub(super) fn remove(&mut self, key: ConnectionKey) -> Option<Box<Connection<S>>> {
         self.get_mut(key)?;
-        self.places.try_remove(key.index)
+        self.slab.try_remove(key.index)
     }
 
     /// The keys of the connections for which `wanted` is true.
-    pub(super) fn keys(&self, wanted: impl Fn(&Connection<S>) -> bool) -> Vec<ConnectionKey> {
-        self.places.iter().filter(|(_, it)| wanted(it)).map(|(_, it)| it.key).collect()
+    pub(super) fn keys(&self, predicate: impl Fn(&Connection<S>) -> bool) -> Vec<ConnectionKey> {
+        self.slab.iter().filter(|(_, it)| predicate(it)).map(|(_, it)| it.key).collect()
     }
 
     /// The keys of those subscribers whose subscriptions are of a wanted kind.
-    pub(super) fn keys_of(
+    pub(super) fn subscriber_keys(
         &self,
         subscribers: &[(usize, HubSubscriber)],
-        wanted: impl Fn(Kind) -> bool,
+        matching: impl Fn(SubscriptionKind) -> bool,
     ) -> Vec<ConnectionKey> {
-        let wanted = subscribers.iter().filter(|(_, subscriber)| wanted(subscriber.kind));
-        wanted.filter_map(|(place, _)| Some(self.places.get(*place)?.key)).collect()
+        let matching = subscribers.iter().filter(|(_, subscriber)| matching(subscriber.kind));
+        matching.filter_map(|(index, _)| Some(self.slab.get(*index)?.key)).collect()
     }
 
     /// Bytes of answers that wait for a client.
-    pub(super) fn answer_bytes(&mut self, key: ConnectionKey) -> usize {
-        self.get_mut(key).map_or(0, |connection| connection.backlog.answer_bytes())
+    pub(super) fn reply_bytes(&mut self, key: ConnectionKey) -> usize {
+        self.get_mut(key).map_or(0, |connection| connection.backlog.reply_bytes())
     }
 
     /// Lets clients that speak other protocols go by other rules.
-    pub(super) fn follow(&mut self, reception: Option<&dyn Reception>) {
-        let Some(reception) = reception else { return };
-        for session in self.places.iter_mut().map(|(_, connection)| &mut connection.session) {
-            let newer = session.dialect.as_ref().and_then(|it| reception.dialect(it.id()));
-            if newer.is_some() {
-                session.dialect = newer;
+    pub(super) fn reload_dialects(&mut self, dialects: Option<&dyn DialectAcceptor>) {
+        let Some(dialects) = dialects else { return };
+        for session in self.slab.iter_mut().map(|(_, connection)| &mut connection.session) {
+            let reloaded = session.dialect.as_ref().and_then(|it| dialects.dialect(it.id()));
+            if reloaded.is_some() {
+                session.dialect = reloaded;
             }
         }
     }
 
     /// Looks for clients that read slowly, among a part of the connections.
-    pub(super) fn laggards(&self, from: usize) -> Looked {
-        laggards::look(from, self.places.capacity(), |place| {
-            let Connection { session, backlog, stuck, .. } = &**self.places.get(place)?;
+    pub(super) fn find_slow_consumers(&self, from: usize) -> ScanPage {
+        slow_consumers::scan(from, self.slab.capacity(), |index| {
+            let Connection { session, backlog, stalled: stuck, .. } = &**self.slab.get(index)?;
             Some((&session.info.user, session.info.client, backlog.bytes(), *stuck))
         })
     }
 
     /// Describes some of the subscribers of a channel.
-    pub(super) fn attendees(
+    pub(super) fn list_subscribers(
         &self,
         channel: &Channel,
         subscribers: &[(usize, HubSubscriber)],
-    ) -> Vec<Attendee> {
-        let listed = subscribers.iter().take(ATTENDEES_MAX).filter_map(|(place, _)| {
-            let session = &self.places.get(*place)?.session;
+    ) -> Vec<SubscriberInfo> {
+        let listed = subscribers.iter().take(LISTED_SUBSCRIBERS_MAX).filter_map(|(index, _)| {
+            let session = &self.slab.get(*index)?.session;
             let info = session.subscriptions.info_in(channel, &session.info);
-            Some(Attendee { client: info.client, user: info.user })
+            Some(SubscriberInfo { client: info.client, user: info.user })
         });
         listed.collect()
     }

@@ -1,57 +1,68 @@
 //! Fan-out: hands a delivery to all local subscribers of its channel.
-use crate::delivery::event::{Ask, DeliveryBody};
-use crate::gateway::backlog::FrameMark;
-use crate::mailbox::Handed;
+use crate::delivery::event::{DeliveryBody, RequestKind};
+use crate::gateway::backlog::DropPolicy;
+use crate::mailbox::SharedDelivery;
 use crate::mutant::{Rule, without};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::client::{Content, PublicationFields, Push, SubscribeResult};
-use crate::protocol::codes::Disconnect;
+use crate::protocol::codes::DisconnectCode;
 use crate::protocol::ids::{Incarnation, Position};
 use crate::protocol::message::Message;
-use crate::protocol::peer::{Act, Selection};
+use crate::protocol::peer::{ConnectionAction, ConnectionSelector};
 use crate::traces::SpanKind;
 
-use super::outgoing::Outgoing;
+use super::latency::LatencySample;
+use super::outgoing::OutgoingPush;
 use super::subscriptions::{HubSubscriber, ShardSubscriptions};
-use super::underway::Sent;
-use super::{Shard, crowds};
+use super::{Shard, large_channels};
 use crate::gateway::connection::{Connection, WriteOutcome};
-use crate::gateway::session::Kind;
+use crate::gateway::session::SubscriptionKind;
 use crate::gateway::socket::Socket;
-use crate::gateway::wire::Wire;
+use crate::gateway::wire::WireFormat;
 
 impl<S: Socket> Shard<S> {
-    pub(super) fn deliver(&mut self, delivery: &Handed) {
+    pub(super) fn deliver(&mut self, delivery: &SharedDelivery) {
         let (channel, frames) = (&delivery.channel, delivery.frames());
         match &delivery.body {
-            DeliveryBody::Publication { message, position, new_epoch_after, tells_epoch } => {
-                let span = self.rules.tracer.follow(message, SpanKind::Deliver, channel);
-                let subscribers = if new_epoch_after.is_some() && !without(Rule::EpochIsTold) {
-                    self.deliver_turn(channel, message, *position)
+            DeliveryBody::Publication {
+                message,
+                position,
+                new_epoch_after,
+                include_epoch: announces_epoch,
+            } => {
+                let span = self.rules.tracer.start_child_span(message, SpanKind::Deliver, channel);
+                let subscribers = if new_epoch_after.is_some() && !without(Rule::ReportEpoch) {
+                    self.deliver_new_epoch(channel, message, *position)
                 } else {
-                    let mark = self.subscriptions.mark(channel, &self.rules);
-                    let plain = publication(channel, message, *position, false).shared(frames);
-                    let tells = *tells_epoch && !without(Rule::EpochIsTold);
-                    let with_epoch = tells.then(|| publication(channel, message, *position, true));
+                    let mark = self.subscriptions.drop_policy(channel, &self.rules);
+                    let without_epoch =
+                        publication_push(channel, message, *position, false).shared(frames);
+                    let include_epoch = *announces_epoch && !without(Rule::ReportEpoch);
+                    let with_epoch =
+                        include_epoch.then(|| publication_push(channel, message, *position, true));
                     self.fan_out(channel, *position, |it| match &with_epoch {
-                        Some(push) if it.kind == Kind::EpochAware => Some((push, FrameMark::KEPT)),
-                        _ => Some((&plain, mark)),
+                        Some(push) if it.kind == SubscriptionKind::EpochAware => {
+                            Some((push, DropPolicy::KEEP))
+                        }
+                        _ => Some((&without_epoch, mark)),
                     })
                 };
-                self.members.note_event(channel, message, position.is_some());
+                self.members.record_event(channel, message, position.is_some());
                 if subscribers > 0 {
-                    self.subscriptions.choosy.published(channel, message);
-                    let sent = Sent { taken_ms: message.time_ms, span };
-                    let size = crowds::size(subscribers);
-                    self.queue.underway.note(sent, size, &self.queue.crowds);
+                    self.subscriptions.filters.update_delta_base(channel, message);
+                    let sample = LatencySample { received_ms: message.time_ms, span };
+                    let size_class = large_channels::size_class_of(subscribers);
+                    self.queue.latency.track(sample, size_class, &self.queue.large_channels);
                 }
             }
-            DeliveryBody::Reached(position) => {
-                let push = reached(channel, Some(*position));
+            DeliveryBody::PositionAdvanced(position) => {
+                let push = position_push(channel, Some(*position));
                 self.fan_out(channel, Some(*position), |it| {
-                    (it.kind == Kind::ServerSide).then_some((&push, FrameMark::KEPT))
+                    (it.kind == SubscriptionKind::ServerSide).then_some((&push, DropPolicy::KEEP))
                 });
-                self.lapse(channel, |kind| kind == Kind::Resubscribing);
+                self.invalidate_subscriptions(channel, |kind| {
+                    kind == SubscriptionKind::Resubscribing
+                });
             }
             DeliveryBody::Join(info) | DeliveryBody::Leave(info) => {
                 let name = channel.as_str();
@@ -59,42 +70,50 @@ impl<S: Socket> Shard<S> {
                     DeliveryBody::Join(_) => Push::Join { channel: name, info },
                     _ => Push::Leave { channel: name, info },
                 };
-                let push = Outgoing::new(push, 0).shared(frames);
+                let push = OutgoingPush::new(push, 0).shared(frames);
                 let is_join = matches!(delivery.body, DeliveryBody::Join(_));
-                let is_user = self.members.hear(channel, info, is_join);
+                let user_changed = self.members.apply_change(channel, info, is_join);
                 self.fan_out(channel, None, |it| {
-                    (is_user || it.wire != Wire::Foreign).then_some((&push, FrameMark::KEPT))
+                    (user_changed || it.wire != WireFormat::Dialect)
+                        .then_some((&push, DropPolicy::KEEP))
                 });
             }
             // Subscriptions of the user's connections begin and end, so that they match the user's record.
             DeliveryBody::Subscriptions(channels) => {
-                for key in
-                    self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true)
+                for key in self
+                    .connections
+                    .subscriber_keys(self.subscriptions.hub.subscribers(channel), |_| true)
                 {
-                    self.session(key, |it, scene, effects| {
-                        it.follow_record(channels, scene, effects);
+                    self.with_session(key, |it, ctx, effects| {
+                        it.apply_record(channels, ctx, effects);
                     });
                 }
             }
             // Closes the user's connections whose tokens are revoked.
             DeliveryBody::Revoked(revoked) => {
-                for key in
-                    self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |_| true)
+                for key in self
+                    .connections
+                    .subscriber_keys(self.subscriptions.hub.subscribers(channel), |_| true)
                 {
-                    self.session(key, |it, scene, effects| it.heed(revoked, scene, effects));
+                    self.with_session(key, |it, ctx, effects| {
+                        it.apply_revocations(revoked, ctx, effects)
+                    });
                 }
             }
             // The cores wait for the answer to an order, even if the connections have just gone.
-            DeliveryBody::Order { of, selection, act } => self.obey(channel, *of, selection, act),
-            DeliveryBody::Lost => {
-                for key in
-                    self.connections.keys_of(self.subscriptions.hub.subscribers(channel), |kind| {
-                        kind == Kind::ServerSide
+            DeliveryBody::Control { remote_id: request_id, selection, action } => {
+                self.execute_control_command(channel, *request_id, selection, action)
+            }
+            DeliveryBody::StreamLost => {
+                for key in self
+                    .connections
+                    .subscriber_keys(self.subscriptions.hub.subscribers(channel), |kind| {
+                        kind == SubscriptionKind::ServerSide
                     })
                 {
-                    self.close(key, Disconnect::InsufficientState, "");
+                    self.close(key, DisconnectCode::InsufficientState, "");
                 }
-                self.lapse(channel, |kind| kind != Kind::ServerSide);
+                self.invalidate_subscriptions(channel, |kind| kind != SubscriptionKind::ServerSide);
             }
         }
     }
@@ -102,64 +121,84 @@ impl<S: Socket> Shard<S> {
     /// Delivers the first publication of a new epoch. Each client learns the epoch in the way that its SDK
     /// understands. Clients that must subscribe again to learn it get nothing until then. Returns how many subscribers
     /// there are, of all kinds.
-    fn deliver_turn(
+    fn deliver_new_epoch(
         &mut self,
         channel: &Channel,
         message: &Message,
         position: Option<Position>,
     ) -> usize {
-        let plain = publication(channel, message, position, false);
-        let with_epoch = publication(channel, message, position, true);
+        let without_epoch = publication_push(channel, message, position, false);
+        let with_epoch = publication_push(channel, message, position, true);
         // Not the offset that the clients have: if their line has parted, it may stand for publications that
         // they lack.
         let before = position
             .map(|position| Position { offset: position.offset.saturating_sub(1), ..position });
-        let subscribe = reached(channel, before);
+        let subscribe = position_push(channel, before);
         self.fan_out(channel, None, |it| {
-            (it.kind == Kind::ServerSide).then_some((&subscribe, FrameMark::KEPT))
+            (it.kind == SubscriptionKind::ServerSide).then_some((&subscribe, DropPolicy::KEEP))
         });
-        let mark = self.subscriptions.mark(channel, &self.rules);
+        let mark = self.subscriptions.drop_policy(channel, &self.rules);
         let subscribers = self.fan_out(channel, position, |it| match it.kind {
-            Kind::Plain | Kind::ServerSide => Some((&plain, mark)),
+            SubscriptionKind::Plain | SubscriptionKind::ServerSide => Some((&without_epoch, mark)),
             // Without the epoch, the client would count the next publications to the old one.
-            Kind::EpochAware => Some((&with_epoch, FrameMark::KEPT)),
-            Kind::Resubscribing => None,
+            SubscriptionKind::EpochAware => Some((&with_epoch, DropPolicy::KEEP)),
+            SubscriptionKind::Resubscribing => None,
         });
-        self.lapse(channel, |kind| kind == Kind::Resubscribing);
+        self.invalidate_subscriptions(channel, |kind| kind == SubscriptionKind::Resubscribing);
         subscribers
     }
 
     /// Carries out an order of the server API at the user's connections, and tells the cores which of them it concerned.
-    fn obey(&mut self, inbox: &Channel, of: (Incarnation, u64), selection: &Selection, act: &Act) {
+    fn execute_control_command(
+        &mut self,
+        inbox: &Channel,
+        request_id: (Incarnation, u64),
+        selection: &ConnectionSelector,
+        action: &ConnectionAction,
+    ) {
         let mut connections = Vec::new();
-        let keys = match inbox.is_of_anonymous() {
+        let keys = match inbox.is_anonymous() {
             true => self.connections.keys(|connection| connection.session.is_anonymous()),
-            false => self.connections.keys_of(self.subscriptions.hub.subscribers(inbox), |_| true),
+            false => self
+                .connections
+                .subscriber_keys(self.subscriptions.hub.subscribers(inbox), |_| true),
         };
         for key in keys {
             let Some(connection) = self.connections.get_mut(key) else { continue };
-            let (mut found, unread) = (None, connection.backlog.bytes());
-            self.session(key, |session, scene, effects| {
-                found = session.obey((selection, act), unread, scene, effects);
-                let ends_anew = matches!(act, Act::Refresh(_) | Act::Renew { .. });
-                effects.ends_anew |= found.is_some() && ends_anew;
+            let (mut result, unread_bytes) = (None, connection.backlog.bytes());
+            self.with_session(key, |session, ctx, effects| {
+                result = session.execute_control_command(
+                    (selection, action),
+                    unread_bytes,
+                    ctx,
+                    effects,
+                );
+                let changes_expiry =
+                    matches!(action, ConnectionAction::Refresh(_) | ConnectionAction::Renew { .. });
+                effects.expiry_changed |= result.is_some() && changes_expiry;
             });
-            if let (Some(_), Act::Close { code, reason }) = (&found, act) {
+            if let (Some(_), ConnectionAction::Close { code, reason }) = (&result, action) {
                 self.close_with(key, *code, reason);
             }
-            connections.extend(found);
+            connections.extend(result);
         }
-        let ask = Ask::Obeyed { of, connections };
-        self.requests.tell(inbox.clone(), ChannelOptions::default(), ask);
+        let request_kind = RequestKind::ControlDone { remote_id: request_id, connections };
+        self.requests.notify(inbox.clone(), ChannelOptions::default(), request_kind);
     }
 
     /// Ends the subscriptions of these kinds, so that their clients subscribe again.
-    fn lapse(&mut self, channel: &Channel, wanted: impl Fn(Kind) -> bool) {
-        for key in self.connections.keys_of(self.subscriptions.hub.subscribers(channel), wanted) {
-            self.session(key, |session, scene, effects| {
-                session.subscriptions.lapse(channel, session.info.client, scene, effects);
+    fn invalidate_subscriptions(
+        &mut self,
+        channel: &Channel,
+        predicate: impl Fn(SubscriptionKind) -> bool,
+    ) {
+        for key in
+            self.connections.subscriber_keys(self.subscriptions.hub.subscribers(channel), predicate)
+        {
+            self.with_session(key, |session, ctx, effects| {
+                session.subscriptions.invalidate(channel, session.info.client, ctx, effects);
             });
-            self.lapses.push(key, channel.clone());
+            self.resubscribes.push(key, channel.clone());
         }
     }
 
@@ -170,44 +209,45 @@ impl<S: Socket> Shard<S> {
         &mut self,
         channel: &Channel,
         position: Option<Position>,
-        push: impl Fn(&HubSubscriber) -> Option<(&'p Outgoing<'p>, FrameMark)>,
+        push: impl Fn(&HubSubscriber) -> Option<(&'p OutgoingPush<'p>, DropPolicy)>,
     ) -> usize {
         let (mut delivered, mut replaced) = (0, 0);
         let mut full = Vec::new();
-        let ShardSubscriptions { hub, choosy, .. } = &mut self.subscriptions;
+        let ShardSubscriptions { hub, filters, .. } = &mut self.subscriptions;
         let subscribers = hub.subscribers(channel);
-        let (count, size) = (subscribers.len(), crowds::size(subscribers.len()));
+        let (count, size_class) =
+            (subscribers.len(), large_channels::size_class_of(subscribers.len()));
         for (index, subscriber) in subscribers {
             let Some((push, mark)) = push(subscriber) else { continue };
-            let Some(connection) = self.connections.places.get_mut(*index) else { continue };
-            let HubSubscriber { wire, choice, .. } = *subscriber;
-            let (frame, mark) = match choice {
-                None if wire == Wire::Foreign => match push.translated(&connection.session) {
+            let Some(connection) = self.connections.slab.get_mut(*index) else { continue };
+            let HubSubscriber { wire, filter_id, .. } = *subscriber;
+            let (frame, mark) = match filter_id {
+                None if wire == WireFormat::Dialect => match push.translated(&connection.session) {
                     Some(frame) => (frame, mark),
                     None => continue,
                 },
-                None => (push.on(wire), mark),
-                Some(choice) => match choosy.frame(choice, channel, (push, mark), wire) {
-                    Some(chosen) => chosen,
+                None => (push.frame(wire), mark),
+                Some(filter_id) => match filters.frame(filter_id, channel, (push, mark), wire) {
+                    Some(selected) => selected,
                     None => continue,
                 },
             };
             delivered += 1;
-            let behind = connection.writer.is_some();
-            if behind || connection.held.is_some() {
-                self.unsent.hold(frame);
+            let is_blocked = connection.writer.is_some();
+            if is_blocked || connection.pre_connect.is_some() {
+                self.unsent.track(frame);
             }
-            if behind && mark.is_latest() {
-                replaced += connection.backlog.drop_replaced(mark);
+            if is_blocked && mark.is_keep_latest() {
+                replaced += connection.backlog.drop_superseded(mark);
             }
-            if connection.frames().try_push(frame.clone(), mark).is_err() {
+            if connection.delivery_backlog().try_push(frame.clone(), mark).is_err() {
                 full.push((connection.key, frame.clone(), mark));
                 continue;
             }
-            if wire == Wire::OneWayEvents {
-                reach(connection, channel, position);
+            if wire == WireFormat::UniSse {
+                advance_position(connection, channel, position);
             }
-            self.queue.push_subscriber(connection, size);
+            self.queue.push_subscriber(connection, size_class);
         }
         self.stats.deliveries.add(delivered);
         if replaced > 0 {
@@ -215,10 +255,10 @@ impl<S: Socket> Shard<S> {
         }
         for (key, frame, mark) in full {
             // One batch can bring more than may wait for a client, even for one that reads fast.
-            while self.write(key) == WriteOutcome::Part {}
+            while self.write(key) == WriteOutcome::Partial {}
             self.push(key, frame, mark);
-            if let Some(connection) = self.connections.open(key) {
-                reach(connection, channel, position);
+            if let Some(connection) = self.connections.get_open(key) {
+                advance_position(connection, channel, position);
             }
         }
         count
@@ -227,30 +267,37 @@ impl<S: Socket> Shard<S> {
 
 /// Notes how far an `EventSource` comes with what waits for it. Only for a push that is in its backlog: the client may be
 /// told its place at any time, and would never get what comes behind that.
-fn reach<S>(connection: &mut Connection<S>, channel: &Channel, position: Option<Position>) {
-    if let Some((bookmark, position)) = connection.session.bookmark.as_mut().zip(position) {
-        bookmark.reach(channel, position);
+fn advance_position<S>(
+    connection: &mut Connection<S>,
+    channel: &Channel,
+    position: Option<Position>,
+) {
+    if let Some((sse_cursor, position)) = connection.session.sse_cursor.as_mut().zip(position) {
+        sse_cursor.advance(channel, position);
     }
 }
 
-pub(super) fn publication<'a>(
+pub(super) fn publication_push<'a>(
     channel: &'a Channel,
     message: &'a Message,
     position: Option<Position>,
-    tells_epoch: bool,
-) -> Outgoing<'a> {
+    announces_epoch: bool,
+) -> OutgoingPush<'a> {
     let publication = PublicationFields {
         message,
         offset: position.map_or(0, |position| position.offset),
-        epoch: position.filter(|_| tells_epoch).map(|position| position.epoch),
-        content: Content::Plain,
+        epoch: position.filter(|_| announces_epoch).map(|position| position.epoch),
+        content: Content::Full,
     };
     let channel = channel.as_str();
-    Outgoing::new(Push::Publication { channel, publication }, channel.len() + message.data.len())
+    OutgoingPush::new(
+        Push::Publication { channel, publication },
+        channel.len() + message.data.len(),
+    )
 }
 
 /// Tells a client its position in a server-side subscription.
-fn reached(channel: &Channel, position: Option<Position>) -> Outgoing<'_> {
+fn position_push(channel: &Channel, position: Option<Position>) -> OutgoingPush<'_> {
     let result = SubscribeResult { position, ..SubscribeResult::default() };
-    Outgoing::new(Push::Subscribe { channel: channel.as_str(), result }, 0)
+    OutgoingPush::new(Push::Subscribe { channel: channel.as_str(), result }, 0)
 }

@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use crate::gateway::dialect::Dialect;
 use crate::gateway::session::Session;
-use crate::gateway::wire::Wire;
+use crate::gateway::wire::WireFormat;
 use crate::gateway::ws::{payload, text};
-use crate::mailbox::Frames;
-use crate::protocol::client::{Content, Format, PublicationFields, Push, changes};
+use crate::mailbox::FrameCache;
+use crate::protocol::client::{Content, Format, PublicationFields, Push, compute_delta};
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::Message;
 
@@ -17,21 +17,21 @@ use crate::protocol::message::Message;
 const FIELDS_BYTES: usize = 256;
 /// The place of the changes among the frames that shards share. Before it, each kind of content has a place for
 /// each wire.
-const CHANGES: usize = 3 * Wire::COUNT;
+const DELTA_INDEX: usize = 3 * WireFormat::COUNT;
 /// The place of the frame for clients that speak another protocol.
-const TRANSLATED: usize = CHANGES + 1;
-const _: () = assert!(TRANSLATED < Frames::PLACES);
+const TRANSLATED_INDEX: usize = DELTA_INDEX + 1;
+const _: () = assert!(TRANSLATED_INDEX < FrameCache::CAPACITY);
 
 /// A push that is encoded and framed when the first client needs it, and once for all that need the same, on
 /// whichever shard they are.
 #[derive(Debug)]
-pub(super) struct Outgoing<'a> {
+pub(super) struct OutgoingPush<'a> {
     push: Push<'a>,
     /// Roughly how long a message will be.
-    bytes: usize,
-    shared: Option<&'a Frames>,
-    plain: Forms,
-    kept: OnceCell<Box<DeltaForms>>,
+    size_hint: usize,
+    shared: Option<&'a FrameCache>,
+    plain: Encodings,
+    delta: OnceCell<Box<DeltaEncodings>>,
     translated: OnceCell<Translated>,
 }
 
@@ -46,87 +46,92 @@ struct Translated {
 
 /// The same push for clients that keep the payload until the next one comes.
 #[derive(Debug, Default)]
-struct DeltaForms {
-    whole: Forms,
+struct DeltaEncodings {
+    full_frames: Encodings,
     /// The changes since the last one; empty if they are no shorter than the payload.
-    changes: OnceCell<Bytes>,
-    changed: Forms,
+    delta: OnceCell<Bytes>,
+    delta_frames: Encodings,
 }
 
 /// A push in every form that a client of this shard has needed.
 #[derive(Debug, Default)]
-struct Forms {
+struct Encodings {
     /// JSON over WebSocket, which nearly all clients get. Other frames with JSON are made of it.
     text: OnceCell<Bytes>,
     /// Apart, because few pushes need any of it.
-    others: OnceCell<Box<Others>>,
+    others: OnceCell<Box<OtherEncodings>>,
 }
 
 #[derive(Debug, Default)]
-struct Others {
+struct OtherEncodings {
     /// The message in Protobuf.
     binary: OnceCell<Vec<u8>>,
     /// By wire.
-    frames: [OnceCell<Bytes>; Wire::COUNT],
+    frames: [OnceCell<Bytes>; WireFormat::COUNT],
 }
 
-impl Forms {
+impl Encodings {
     /// `bytes`: roughly how long the message will be. `shared`: the frames of other shards, and the place there
     /// of the first wire.
     fn frame(
         &self,
         push: &Push<'_>,
-        bytes: usize,
-        wire: Wire,
-        (shared, place): (Option<&Frames>, usize),
+        size_hint: usize,
+        wire: WireFormat,
+        (shared, index): (Option<&FrameCache>, usize),
     ) -> &Bytes {
         let message = |format: Format| {
-            let mut message = Vec::with_capacity(bytes);
+            let mut message = Vec::with_capacity(size_hint);
             format.push(&mut message, push);
             message
         };
         let text = || {
-            let make = || Wire::Text.frame(&message(Format::Json));
-            self.text.get_or_init(|| take(shared, place + Wire::Text as usize, make))
+            let make = || WireFormat::Text.frame(&message(Format::Json));
+            self.text
+                .get_or_init(|| shared_or_make(shared, index + WireFormat::Text as usize, make))
         };
-        if wire == Wire::Text {
+        if wire == WireFormat::Text {
             return text();
         }
-        let Others { binary, frames } = &**self.others.get_or_init(Box::default);
+        let OtherEncodings { binary, frames } = &**self.others.get_or_init(Box::default);
         let make = || match wire.format() {
             // The usual frame has the message in it.
             Format::Json => wire.frame(payload(text())),
             Format::Protobuf => wire.frame(binary.get_or_init(|| message(Format::Protobuf))),
         };
-        frames[wire as usize].get_or_init(|| take(shared, place + wire as usize, make))
+        frames[wire as usize].get_or_init(|| shared_or_make(shared, index + wire as usize, make))
     }
 }
 
 /// Takes bytes that other shards may need, too, or makes them.
-fn take(shared: Option<&Frames>, place: usize, make: impl FnOnce() -> Bytes) -> Bytes {
+fn shared_or_make(
+    shared: Option<&FrameCache>,
+    index: usize,
+    make: impl FnOnce() -> Bytes,
+) -> Bytes {
     match shared {
-        Some(frames) => frames.take(place, make),
+        Some(frames) => frames.get_or_encode(index, make),
         None => make(),
     }
 }
 
-impl<'a> Outgoing<'a> {
+impl<'a> OutgoingPush<'a> {
     /// `payload`: the bytes of the payload and the channel's name.
-    pub(super) fn new(push: Push<'a>, payload: usize) -> Self {
-        let bytes = payload + FIELDS_BYTES;
+    pub(super) fn new(push: Push<'a>, payload_len: usize) -> Self {
+        let size_hint = payload_len + FIELDS_BYTES;
         Self {
             push,
-            bytes,
+            size_hint,
             shared: None,
-            plain: Forms::default(),
-            kept: OnceCell::new(),
+            plain: Encodings::default(),
+            delta: OnceCell::new(),
             translated: OnceCell::new(),
         }
     }
 
     /// The same push, whose frames other shards need, too. Only for one push of a delivery: the others are rare,
     /// such as that which tells a new epoch, and each shard makes its own.
-    pub(super) fn shared(self, frames: Option<&'a Frames>) -> Self {
+    pub(super) fn shared(self, frames: Option<&'a FrameCache>) -> Self {
         Self { shared: frames, ..self }
     }
 
@@ -139,8 +144,8 @@ impl<'a> Outgoing<'a> {
     }
 
     /// The frame for clients with this wire.
-    pub(super) fn on(&self, wire: Wire) -> &Bytes {
-        self.plain.frame(&self.push, self.bytes, wire, (self.shared, 0))
+    pub(super) fn frame(&self, wire: WireFormat) -> &Bytes {
+        self.plain.frame(&self.push, self.size_hint, wire, (self.shared, 0))
     }
 
     /// The frame for a client that speaks another protocol; `None` if it doesn't get the push. The first such client has
@@ -153,41 +158,43 @@ impl<'a> Outgoing<'a> {
                 self.translated.get_or_init(|| self.translate(dialect))
             }
         };
-        let gets_it = except.is_none_or(|except| except != session.info.client);
-        (gets_it && !frame.is_empty()).then_some(frame)
+        let is_recipient = except.is_none_or(|except| except != session.info.client);
+        (is_recipient && !frame.is_empty()).then_some(frame)
     }
 
     fn translate(&self, dialect: &dyn Dialect) -> Translated {
         let make = || match &self.push {
             // These clients know no positions.
             Push::Subscribe { .. } => Bytes::new(),
-            push => Some(dialect.push(push))
+            push => Some(dialect.encode_push(push))
                 .filter(|it| !it.is_empty())
                 .map_or_else(Bytes::new, |it| text(&it)),
         };
-        let except = self.message().and_then(|message| dialect.except(message));
-        Translated { frame: take(self.shared, TRANSLATED, make), except }
+        let except = self.message().and_then(|message| dialect.excluded_client(message));
+        Translated { frame: shared_or_make(self.shared, TRANSLATED_INDEX, make), except }
     }
 
     /// The frame for clients that keep the payload, and have kept that of `last`. Of all clients that get this
     /// push, those that have kept one have kept the same.
-    pub(super) fn on_top_of(&self, last: Option<&Arc<Message>>, wire: Wire) -> &Bytes {
-        let Push::Publication { channel, publication } = self.push else { return self.on(wire) };
-        let kept = self.kept.get_or_init(Box::default);
-        let shared = self.shared.filter(|frames| last.is_none_or(|last| frames.follow(last)));
-        let changed = last.map(|last| {
-            let make = || changes(&last.data, &publication.message.data).unwrap_or_default().into();
-            &**kept.changes.get_or_init(|| take(shared, CHANGES, make))
+    pub(super) fn delta_frame(&self, base: Option<&Arc<Message>>, wire: WireFormat) -> &Bytes {
+        let Push::Publication { channel, publication } = self.push else { return self.frame(wire) };
+        let cache = self.delta.get_or_init(Box::default);
+        let shared =
+            self.shared.filter(|frames| base.is_none_or(|base| frames.shares_delta_base(base)));
+        let delta = base.map(|base| {
+            let make =
+                || compute_delta(&base.data, &publication.message.data).unwrap_or_default().into();
+            &**cache.delta.get_or_init(|| shared_or_make(shared, DELTA_INDEX, make))
         });
-        let (forms, content, place) = match changed {
-            Some(changes) if !changes.is_empty() => {
-                (&kept.changed, Content::Changed(changes), 2 * Wire::COUNT)
+        let (encodings, content, index) = match delta {
+            Some(delta_bytes) if !delta_bytes.is_empty() => {
+                (&cache.delta_frames, Content::Delta(delta_bytes), 2 * WireFormat::COUNT)
             }
-            _ => (&kept.whole, Content::Kept, Wire::COUNT),
+            _ => (&cache.full_frames, Content::DeltaBase, WireFormat::COUNT),
         };
         let publication = PublicationFields { content, ..publication };
         let push = Push::Publication { channel, publication };
-        forms.frame(&push, self.bytes, wire, (shared, place))
+        encodings.frame(&push, self.size_hint, wire, (shared, index))
     }
 }
 
@@ -202,22 +209,23 @@ mod tests {
     }
 
     /// The frames of a publication for all kinds of clients of one shard.
-    fn frames(shared: Option<&Frames>, message: &Message, last: &Arc<Message>) -> Vec<Bytes> {
+    fn frames(shared: Option<&FrameCache>, message: &Message, base: &Arc<Message>) -> Vec<Bytes> {
         let publication =
-            PublicationFields { message, offset: 7, epoch: None, content: Content::Plain };
+            PublicationFields { message, offset: 7, epoch: None, content: Content::Full };
         let push = Push::Publication { channel: "prices", publication };
-        let push = Outgoing::new(push, message.data.len()).shared(shared);
-        let kinds =
-            |wire| [push.on(wire), push.on_top_of(None, wire), push.on_top_of(Some(last), wire)];
+        let push = OutgoingPush::new(push, message.data.len()).shared(shared);
+        let kinds = |wire| {
+            [push.frame(wire), push.delta_frame(None, wire), push.delta_frame(Some(base), wire)]
+        };
         ALL.into_iter().flat_map(kinds).cloned().collect()
     }
 
     #[test]
-    fn shards_that_share_frames_send_what_each_would_make_itself() {
-        let (last, next, shared) = (message(60, 99), message(60, 100), Frames::default());
-        let own = frames(None, &next, &last);
+    fn shared_frames_equal_those_that_each_shard_would_encode() {
+        let (base, next, shared) = (message(60, 99), message(60, 100), FrameCache::default());
+        let own = frames(None, &next, &base);
         for _ in 0..2 {
-            assert_eq!(frames(Some(&shared), &next, &last), own);
+            assert_eq!(frames(Some(&shared), &next, &base), own);
         }
         let other = message(50, 99);
         assert_ne!(frames(None, &next, &other), own);
@@ -225,11 +233,11 @@ mod tests {
     }
 
     #[test]
-    fn each_wire_has_the_whole_message_however_long() {
+    fn every_transport_frames_the_complete_message_at_any_size() {
         for words in [1, 20, 6000] {
             let message = message(words, 7);
             let push = || {
-                let content = Content::Plain;
+                let content = Content::Full;
                 let publication =
                     PublicationFields { message: &message, offset: 7, epoch: None, content };
                 Push::Publication { channel: "prices", publication }
@@ -237,8 +245,8 @@ mod tests {
             for wire in ALL {
                 let mut encoded = Vec::new();
                 wire.format().push(&mut encoded, &push());
-                let outgoing = Outgoing::new(push(), message.data.len());
-                assert_eq!(*outgoing.on(wire), wire.frame(&encoded), "{wire:?}, {words} words");
+                let outgoing = OutgoingPush::new(push(), message.data.len());
+                assert_eq!(*outgoing.frame(wire), wire.frame(&encoded), "{wire:?}, {words} words");
             }
         }
     }

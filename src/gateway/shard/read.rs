@@ -1,8 +1,8 @@
 //! Accepts connections, and reads from them.
 use std::rc::Rc;
 
-use crate::protocol::client::{Commands, binary_commands, commands};
-use crate::protocol::codes::Disconnect;
+use crate::protocol::client::{Commands, json_commands, protobuf_commands};
+use crate::protocol::codes::DisconnectCode;
 use crate::tasks;
 
 use super::{Accepted, Shard, SharedShard, Transport, WeakShard};
@@ -10,86 +10,86 @@ use crate::gateway::connection::{Connection, ConnectionKey};
 use crate::gateway::refusals::Cause;
 use crate::gateway::session::Effects;
 use crate::gateway::socket::Socket;
-use crate::gateway::wire::{Wire, connect_command};
+use crate::gateway::wire::{WireFormat, connect_command};
 use crate::gateway::ws::{self, Flow, Incoming};
 use crate::linger;
 
 /// Reads of one connection before others have their turn.
-const READS_A_TURN: usize = 4;
+const READS_PER_SLICE: usize = 4;
 
 /// How a turn of reading ended.
 #[derive(PartialEq, Eq)]
-enum ReadTurn {
-    AllRead,
+enum ReadOutcome {
+    WouldBlock,
     /// There may be more.
-    Over,
+    Yield,
     /// The client is gone, or must read its answers first.
-    Last,
+    Stop,
 }
 
 impl<S: Socket> Shard<S> {
     pub(super) fn accept<T: Transport<Socket = S>>(&mut self, accepted: Accepted<T>) {
-        let Accepted { transport, mut early, mut arrival } = accepted;
+        let Accepted { transport, mut early_data, setup: mut client_setup } = accepted;
         let socket = match transport.attach() {
             Ok(socket) => socket,
             Err(error) => {
                 tracing::warn!(%error, "connection.not_attached");
-                return self.load.sub();
+                return self.load.remove_connection();
             }
         };
-        let commands = std::mem::take(&mut arrival.commands);
-        let introduction = arrival.introduction.take();
+        let commands = std::mem::take(&mut client_setup.commands);
+        let handshake = client_setup.dialect_handshake.take();
         let (rules, now) = (&self.rules, self.wheel.now());
-        let connection = |key| Connection::new(key, arrival, socket, rules, now);
+        let connection = |key| Connection::new(key, client_setup, socket, rules, now);
         let connection = self.connections.insert(connection);
         let (key, client) = (connection.key, connection.session.info.client);
-        if connection.wire.gets_post() {
-            let address = self.addressees.add(key, client, &rules.node);
+        if connection.wire.uses_emulation() {
+            let address = self.forwarding.add(key, client, &rules.node);
             connection.session.address = Some(Box::new(address));
         }
-        connection.session.dialect = introduction.as_ref().map(|it| it.dialect.clone());
-        connection.arm(&mut self.wheel, rules);
-        read_from(&self.me, connection);
+        connection.session.dialect = handshake.as_ref().map(|it| it.dialect.clone());
+        connection.arm_timer(&mut self.wheel, rules);
+        spawn_reader(&self.weak_self, connection);
         self.stats.connections.add(1);
         self.stats.connections_opened.add(1);
-        if let Some(introduction) = introduction {
-            self.session(key, |session, scene, effects| {
-                session.meet(*introduction, scene, effects);
+        if let Some(handshake) = handshake {
+            self.with_session(key, |session, ctx, effects| {
+                session.connect_dialect(*handshake, ctx, effects);
             });
         }
         if !commands.is_empty() {
             self.handle_commands(key, &commands);
         }
-        if !early.is_empty() {
-            self.handle_bytes(key, &mut early);
+        if !early_data.is_empty() {
+            self.handle_bytes(key, &mut early_data);
         }
         self.write_batch();
     }
 
     /// Reads what is there, as much as one turn allows. `broken`: the socket can't be read any more.
-    fn read(&mut self, key: ConnectionKey, broken: bool) -> ReadTurn {
+    fn read(&mut self, key: ConnectionKey, broken: bool) -> ReadOutcome {
         if broken {
             self.remove(key);
         }
         let mut buffer = std::mem::take(&mut self.read_buffer);
         let now = self.wheel.now();
-        let mut turn = ReadTurn::Over;
-        for _ in 0..READS_A_TURN {
+        let mut outcome = ReadOutcome::Yield;
+        for _ in 0..READS_PER_SLICE {
             let Some(connection) = self.connections.get_mut(key) else { break };
             if connection.must_pause(now, &self.rules.bounds) {
                 connection.reader = None;
-                match connection.owes_reading() {
+                match connection.has_too_many_unread_replies() {
                     true => self.stats.held_back.add(1),
-                    false => connection.look_again(&mut self.wheel, &self.rules),
+                    false => connection.schedule_resume(&mut self.wheel, &self.rules),
                 }
-                turn = ReadTurn::Last;
+                outcome = ReadOutcome::Stop;
                 break;
             }
             match connection.socket.try_read(&mut buffer) {
                 Ok(0) => self.remove(key),
-                Ok(read) => self.handle_bytes(key, &mut buffer[..read]),
+                Ok(len) => self.handle_bytes(key, &mut buffer[..len]),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    turn = ReadTurn::AllRead;
+                    outcome = ReadOutcome::WouldBlock;
                     break;
                 }
                 Err(_) => self.remove(key),
@@ -97,37 +97,37 @@ impl<S: Socket> Shard<S> {
         }
         self.read_buffer = buffer;
         self.write_batch();
-        if self.connections.get_mut(key).is_some() { turn } else { ReadTurn::Last }
+        if self.connections.get_mut(key).is_some() { outcome } else { ReadOutcome::Stop }
     }
 
     fn handle_bytes(&mut self, key: ConnectionKey, bytes: &mut [u8]) {
         self.stats.bytes_in.add(bytes.len() as u64);
         let Some(connection) = self.connections.get_mut(key) else { return };
-        if connection.deaf {
-            return self.count(key);
+        if connection.discard_input {
+            return self.count_frame(key);
         }
-        let had = connection.unfinished_bytes();
+        let bytes_before = connection.buffered_input_bytes();
         let mut decoder = std::mem::take(&mut connection.decoder);
-        let mut whole = false;
-        let fed = decoder.feed(bytes, |incoming| {
-            whole |= matches!(incoming, Incoming::Text(_) | Incoming::Binary(_));
+        let mut message_completed = false;
+        let result = decoder.feed(bytes, |incoming| {
+            message_completed |= matches!(incoming, Incoming::Text(_) | Incoming::Binary(_));
             self.handle_incoming(key, incoming)
         });
-        for _ in 0..decoder.further_commands() {
-            self.count(key);
+        for _ in 0..decoder.decompression_cost() {
+            self.count_frame(key);
         }
         let Some(connection) = self.connections.get_mut(key) else { return };
         connection.decoder = decoder;
-        if let Err(error) = fed {
-            connection.deaf = true;
+        if let Err(error) = result {
+            connection.discard_input = true;
             self.queue.push(connection);
             // The client's close frame can't be read any more, so the shard waits for the end of what it
             // sends.
             self.stats.closed_bad.add(1);
-            self.rules.refusals.note(Cause::Framing, || error.to_string());
+            self.rules.refusals.record(Cause::Framing, || error.to_string());
             self.close_with(key, error.code(), &error.to_string());
         }
-        self.count_unfinished(key, had, whole);
+        self.track_partial_message(key, bytes_before, message_completed);
     }
 
     fn handle_incoming(&mut self, key: ConnectionKey, incoming: Incoming<'_>) -> Flow {
@@ -136,36 +136,37 @@ impl<S: Socket> Shard<S> {
             return Flow::Stop;
         }
         let now = self.wheel.now();
-        let Some(connection) = self.connections.open(key).filter(|it| it.may_begin(now)) else {
+        let Some(connection) = self.connections.get_open(key).filter(|it| it.accepts_commands(now))
+        else {
             // The connection is closing or about to. Only the client's close frame matters now. Anything else
             // crossed the close on its way, and the shard ignores it.
             return Flow::Continue;
         };
-        match (incoming, connection.wire.plain()) {
-            (Incoming::Text(text), Wire::Text | Wire::Foreign) => {
-                self.handle_message(key, text.as_bytes(), commands(text));
+        match (incoming, connection.wire.uncompressed()) {
+            (Incoming::Text(text), WireFormat::Text | WireFormat::Dialect) => {
+                self.handle_message(key, text.as_bytes(), json_commands(text));
             }
-            (Incoming::Binary(frame), Wire::Binary) => {
-                self.handle_message(key, frame, binary_commands(frame));
+            (Incoming::Binary(frame), WireFormat::Binary) => {
+                self.handle_message(key, frame, protobuf_commands(frame));
             }
-            (Incoming::Text(text), Wire::OneWayText) => self.handle_greeting(key, text),
+            (Incoming::Text(text), WireFormat::UniText) => self.handle_one_way_message(key, text),
             (Incoming::Text(_) | Incoming::Binary(_), wire) => {
-                let why = match wire {
-                    Wire::Binary => "a text message came; use Protobuf",
+                let reason = match wire {
+                    WireFormat::Binary => "a text message came; use Protobuf",
                     _ => "a binary message came; use JSON",
                 };
-                self.refuse(key, Disconnect::InappropriateProtocol, Cause::Protocol, why);
+                self.refuse(key, DisconnectCode::InappropriateProtocol, Cause::Protocol, reason);
             }
             (Incoming::Ping(payload), _) => {
-                self.count(key);
+                self.count_frame(key);
                 self.push_reply(key, ws::pong(payload));
             }
             (Incoming::Pong, wire) => {
-                if connection.session.frame_pings || wire.is_one_way() {
+                if connection.session.frame_pings || wire.is_unidirectional() {
                     // Clients may send a pong without a ping, too.
-                    connection.due.pong = 0;
+                    connection.deadlines.pong = 0;
                 }
-                self.count(key);
+                self.count_frame(key);
             }
             (Incoming::Close(_), _) => {}
         }
@@ -174,23 +175,23 @@ impl<S: Socket> Shard<S> {
 
     /// Takes a message of a client that otherwise only receives. The first is its request to connect, unless
     /// that came with the handshake. Others mean nothing.
-    fn handle_greeting(&mut self, key: ConnectionKey, text: &str) {
-        let Some(connection) = self.connections.open(key) else { return };
+    fn handle_one_way_message(&mut self, key: ConnectionKey, text: &str) {
+        let Some(connection) = self.connections.get_open(key) else { return };
         let session = &connection.session;
-        if session.is_connecting() || session.is_connected() || session.inquiries.has_pending() {
-            return self.count(key);
+        if session.is_connecting() || session.is_connected() || session.hooks.has_pending() {
+            return self.count_frame(key);
         }
         match connect_command(text.as_bytes()) {
             Ok(command) => drop(self.handle_commands(key, &command)),
-            Err(why) => self.refuse(key, Disconnect::BadRequest, Cause::Command, &why),
+            Err(reason) => self.refuse(key, DisconnectCode::BadRequest, Cause::Command, &reason),
         }
     }
 
     /// Counts a frame without commands as one command.
-    fn count(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connections.open(key) else { return };
-        if let Err(over) = connection.count_command(self.wheel.now(), &self.rules.bounds) {
-            self.close(key, Disconnect::TooManyRequests, &over.to_string());
+    fn count_frame(&mut self, key: ConnectionKey) {
+        let Some(connection) = self.connections.get_open(key) else { return };
+        if let Err(exceeded) = connection.count_command(self.wheel.now(), &self.rules.bounds) {
+            self.close(key, DisconnectCode::TooManyRequests, &exceeded.to_string());
         }
     }
 
@@ -203,37 +204,38 @@ impl<S: Socket> Shard<S> {
         stream: Commands<'_>,
     ) -> usize {
         let rules = self.rules.clone();
-        let scene = rules.scene();
-        let Some(connection) = self.connections.open(key) else { return frame.len() };
-        let mut effects = Effects::of(connection);
-        let done = connection.carry_out(frame, stream, &mut self.wheel, scene, &mut effects);
-        self.stats.commands.add(done.commands);
-        self.carry_out(key, effects, scene);
-        if done.commands == 0 && !done.others {
-            self.count(key);
+        let ctx = rules.context();
+        let Some(connection) = self.connections.get_open(key) else { return frame.len() };
+        let mut effects = Effects::for_connection(connection);
+        let progress =
+            connection.process_commands(frame, stream, &mut self.wheel, ctx, &mut effects);
+        self.stats.commands.add(progress.commands);
+        self.apply_effects(key, effects, ctx);
+        if progress.commands == 0 && !progress.has_uncounted {
+            self.count_frame(key);
         }
-        done.bytes
+        progress.bytes
     }
 }
 
 /// Begins a task that reads from a connection.
-pub(super) fn read_from<S: Socket>(shard: &WeakShard<S>, connection: &mut Connection<S>) {
+pub(super) fn spawn_reader<S: Socket>(shard: &WeakShard<S>, connection: &mut Connection<S>) {
     let Some(shard) = shard.upgrade() else { return };
     let reader = read_loop(shard, connection.socket.clone(), connection.key);
-    connection.reader = Some(tasks::here::single(reader).abort_handle());
+    connection.reader = Some(tasks::local::spawn_isolated(reader).abort_handle());
 }
 
 /// Reads from a client until it is gone or must read its answers first.
 async fn read_loop<S: Socket>(shard: SharedShard<S>, socket: Rc<S>, key: ConnectionKey) {
     loop {
         let broken = socket.readable().await.is_err();
-        linger::arrived(1);
-        let turn = shard.borrow_mut().read(key, broken);
-        match turn {
-            ReadTurn::AllRead => {}
+        linger::record_arrivals(1);
+        let outcome = shard.borrow_mut().read(key, broken);
+        match outcome {
+            ReadOutcome::WouldBlock => {}
             // Waiting for the socket would end at once, and give the others no turn.
-            ReadTurn::Over => tokio::task::yield_now().await,
-            ReadTurn::Last => return,
+            ReadOutcome::Yield => tokio::task::yield_now().await,
+            ReadOutcome::Stop => return,
         }
     }
 }

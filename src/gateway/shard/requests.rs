@@ -2,145 +2,163 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::delivery::event::{Ask, Event, Reply, Request, RequestId, ShardId};
-use crate::durations::Durations;
+use crate::delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use crate::gateway::connection::{Connection, ConnectionKey};
-use crate::gateway::reads::LongReads;
+use crate::gateway::large_reads::LargeReads;
 use crate::gateway::refusals::Cause;
 use crate::gateway::rules::Rules;
-use crate::gateway::session::{Asked, Effects, Expects, Scene};
+use crate::gateway::session::{Context, Effects, ExpectedReply, OutboundRequest};
 use crate::gateway::stats::GatewayStats;
-use crate::mailbox::CoreSender;
+use crate::histogram::DurationHistogram;
+use crate::mailbox::EngineSender;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::peer::Query;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct CoreRequests {
+pub(super) struct StateMachineClient {
     pub(super) shard: ShardId,
-    core: CoreSender,
+    sender: EngineSender,
     stats: Arc<GatewayStats>,
     /// The requests that have no answer yet, by their numbers.
-    pub(super) expected: HashMap<u64, (ConnectionKey, Expects)>,
-    number: u64,
+    pub(super) pending: HashMap<u64, (ConnectionKey, ExpectedReply)>,
+    last_number: u64,
     /// Requests that the cores must get, and had no room for. While any wait, the shard asks nothing new, so
     /// there are no more than subscriptions.
-    untold: VecDeque<Request>,
+    unsent: VecDeque<Request>,
     /// How long publications of this shard's clients took until they were answered, since the last tick.
-    pub(super) published: Durations,
+    pub(super) publish_latencies: DurationHistogram,
 }
 
-impl CoreRequests {
-    pub(super) fn new(shard: ShardId, core: CoreSender, stats: Arc<GatewayStats>) -> Self {
+impl StateMachineClient {
+    pub(super) fn new(shard: ShardId, sender: EngineSender, stats: Arc<GatewayStats>) -> Self {
         Self {
             shard,
-            core,
+            sender,
             stats,
-            expected: HashMap::new(),
-            number: 0,
-            untold: VecDeque::new(),
-            published: Durations::default(),
+            pending: HashMap::new(),
+            last_number: 0,
+            unsent: VecDeque::new(),
+            publish_latencies: DurationHistogram::default(),
         }
     }
 
     /// Sends the cores a request that they must not miss, and don't answer.
-    pub(super) fn tell(&mut self, channel: Channel, options: ChannelOptions, ask: Ask) {
+    pub(super) fn notify(
+        &mut self,
+        channel: Channel,
+        options: ChannelOptions,
+        request_kind: RequestKind,
+    ) {
         let id = RequestId { shard: self.shard, number: 0 };
-        self.untold.push_back(Request { id, channel, options, ask });
-        self.tell_rest();
+        self.unsent.push_back(Request { id, channel, options, kind: request_kind });
+        self.flush();
     }
 
-    pub(super) fn tell_rest(&mut self) {
-        while let Some(request) = self.untold.front() {
-            if self.core.try_push(Event::Request(request.clone())).is_err() {
+    pub(super) fn flush(&mut self) {
+        while let Some(request) = self.unsent.front() {
+            if self.sender.try_push(Event::Request(request.clone())).is_err() {
                 return;
             }
-            self.untold.pop_front();
+            self.unsent.pop_front();
         }
     }
 
     /// Asks the cores something for a client. For a long answer, that may wait until the client has read earlier ones.
-    pub(super) fn ask<S>(
+    pub(super) fn send<S>(
         &mut self,
         connection: &mut Connection<S>,
-        asked: Asked,
-        scene: Scene<'_>,
+        outbound: OutboundRequest,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        if !asked.expects.as_ref().is_some_and(LongReads::concern) {
-            return self.ask_now(connection, asked, scene, effects);
+        if !outbound.expected_reply.as_ref().is_some_and(LargeReads::applies_to) {
+            return self.send_now(connection, outbound, ctx, effects);
         }
-        if connection.backlog.answer_bytes() == 0 || scene.rules.memory.has_room(0) {
-            connection.reads.get_or_insert_default().push(asked);
-            self.read_on(connection, scene, effects);
-            self.stats.reads_delayed.add(u64::from(connection.waits_to_read()));
+        if connection.backlog.reply_bytes() == 0 || ctx.rules.memory.has_unsent_capacity(0) {
+            connection.large_reads.get_or_insert_default().push(outbound);
+            self.resume_large_reads(connection, ctx, effects);
+            self.stats.reads_delayed.add(u64::from(connection.has_delayed_reads()));
             return;
         }
-        scene.rules.refusals.note(Cause::Memory, || {
+        ctx.rules.refusals.record(Cause::Memory, || {
             "a client asked for history or presence and hasn't read the last answers".to_owned()
         });
-        if let Some(expects) = asked.expects {
+        if let Some(expected_reply) = outbound.expected_reply {
             let refused = Reply::Failed(ErrorCode::NoMemory);
-            connection.session.handle_reply(expects, refused, scene, effects);
+            connection.session.handle_reply(expected_reply, refused, ctx, effects);
         }
     }
 
     /// Asks for the long answers for which there is room now.
-    pub(super) fn read_on<S>(
+    pub(super) fn resume_large_reads<S>(
         &mut self,
         connection: &mut Connection<S>,
-        scene: Scene<'_>,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
         while !connection.closing {
-            let unsent = connection.backlog.answer_bytes();
-            let next = connection.reads.as_mut().and_then(|reads| reads.next(unsent));
-            let Some(asked) = next else { return };
-            self.ask_now(connection, asked, scene, effects);
+            let unsent = connection.backlog.reply_bytes();
+            let next = connection.large_reads.as_mut().and_then(|reads| reads.start_next(unsent));
+            let Some(outbound) = next else { return };
+            self.send_now(connection, outbound, ctx, effects);
         }
     }
 
     /// Asks the cores something. Returns the number of their answer; `None` = they are busy.
-    fn try_ask(&mut self, channel: Channel, options: ChannelOptions, ask: Ask) -> Option<u64> {
-        self.tell_rest();
-        let number = self.number + 1;
+    fn try_send(
+        &mut self,
+        channel: Channel,
+        options: ChannelOptions,
+        request_kind: RequestKind,
+    ) -> Option<u64> {
+        self.flush();
+        let number = self.last_number + 1;
         let id = RequestId { shard: self.shard, number };
-        let event = Event::Request(Request { id, channel, options, ask });
-        let is_asked = self.untold.is_empty() && self.core.try_push(event).is_ok();
-        is_asked.then(|| {
-            self.number = number;
+        let event = Event::Request(Request { id, channel, options, kind: request_kind });
+        let is_sent = self.unsent.is_empty() && self.sender.try_push(event).is_ok();
+        is_sent.then(|| {
+            self.last_number = number;
             number
         })
     }
 
     /// The same for something that the owner of a channel knows.
-    pub(super) fn try_read(
+    pub(super) fn try_query(
         &mut self,
         channel: &Channel,
         query: Query,
         rules: &Rules,
     ) -> Option<u64> {
-        self.try_ask(channel.clone(), rules.of(channel)?.options(), Ask::Read(query))
+        self.try_send(
+            channel.clone(),
+            rules.namespace(channel)?.options(),
+            RequestKind::Read(query),
+        )
     }
 
-    fn ask_now<S>(
+    fn send_now<S>(
         &mut self,
         connection: &mut Connection<S>,
-        asked: Asked,
-        scene: Scene<'_>,
+        outbound: OutboundRequest,
+        ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let Asked { channel, options, ask, expects } = asked;
-        let Some(expects) = expects else { return self.tell(channel, options, ask) };
-        if let Some(number) = self.try_ask(channel, options, ask) {
-            self.expected.insert(number, (connection.key, expects));
+        let OutboundRequest { channel, options, kind: request_kind, expected_reply } = outbound;
+        let Some(expected_reply) = expected_reply else {
+            return self.notify(channel, options, request_kind);
+        };
+        if let Some(number) = self.try_send(channel, options, request_kind) {
+            self.pending.insert(number, (connection.key, expected_reply));
             return;
         }
-        if let Some(reads) = connection.reads.as_mut().filter(|_| LongReads::concern(&expects)) {
-            reads.answered(0);
+        if let Some(reads) =
+            connection.large_reads.as_mut().filter(|_| LargeReads::applies_to(&expected_reply))
+        {
+            reads.on_reply(0);
         }
         let busy = Reply::Failed(ErrorCode::TooManyRequests);
-        connection.session.handle_reply(expects, busy, scene, effects);
+        connection.session.handle_reply(expected_reply, busy, ctx, effects);
     }
 }

@@ -2,15 +2,15 @@
 //! be dropped while they wait for a client that reads too slowly.
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::choosy::{Choice, Choosy};
-use crate::config::channels::{Channels, SlowReader};
-use crate::gateway::backlog::FrameMark;
-use crate::gateway::bookmark::PLACE_BYTES;
+use super::filters::{FilterId, FilteredSubscribers};
+use crate::config::channels::{Channels, SlowConsumerPolicy};
+use crate::gateway::backlog::DropPolicy;
 use crate::gateway::hub::Hub;
 use crate::gateway::rules::Rules;
-use crate::gateway::session::{Joined, Kind};
-use crate::gateway::wire::Wire;
-use crate::memory::{MemoryPart, Meter};
+use crate::gateway::session::{NewSubscription, SubscriptionKind};
+use crate::gateway::sse_cursor::POSITION_BYTES;
+use crate::gateway::wire::WireFormat;
+use crate::memory::{MemoryCategory, MemoryTracker};
 use crate::protocol::channel::Channel;
 
 /// Bytes that a subscription takes beside the name of its channel: in its session, in the hub and in the cores.
@@ -20,79 +20,82 @@ const SUBSCRIPTION_BYTES: usize = 512;
 #[derive(Debug)]
 pub(super) struct ShardSubscriptions {
     pub(super) hub: Hub<Channel, usize, HubSubscriber>,
-    pub(super) choosy: Choosy,
+    pub(super) filters: FilteredSubscribers,
     /// The bytes of memory that they take.
-    meter: Meter,
+    memory_tracker: MemoryTracker,
     /// Whether any namespace drops publications for clients that read too slowly.
-    drops: bool,
+    may_drop: bool,
 }
 
 /// The facts that decide which frame of a delivery a subscriber gets.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HubSubscriber {
-    pub(super) kind: Kind,
-    pub(super) wire: Wire,
+    pub(super) kind: SubscriptionKind,
+    pub(super) wire: WireFormat,
     /// Set if the subscriber doesn't take each publication as it is.
-    pub(super) choice: Option<Choice>,
+    pub(super) filter_id: Option<FilterId>,
 }
 
 impl ShardSubscriptions {
     pub(super) fn new(rules: &Rules) -> Self {
         Self {
             hub: Hub::default(),
-            choosy: Choosy::new(&rules.memory),
-            meter: rules.memory.meter(MemoryPart::Clients),
-            drops: drops(&rules.channels),
+            filters: FilteredSubscribers::new(&rules.memory),
+            memory_tracker: rules.memory.tracker(MemoryCategory::Clients),
+            may_drop: any_namespace_drops(&rules.channels),
         }
     }
 
     /// Goes by other rules for channels.
-    pub(super) fn follow(&mut self, channels: &Channels) {
-        self.drops = drops(channels);
+    pub(super) fn apply_config(&mut self, channels: &Channels) {
+        self.may_drop = any_namespace_drops(channels);
     }
 
     /// Begins a subscription, or changes it.
-    pub(super) fn begin(&mut self, place: usize, wire: Wire, joined: Joined) {
-        let Joined { channel, kind, wishes } = joined;
-        let choice = wishes.map(|wishes| self.choosy.add(&channel, *wishes));
-        let subscriber = HubSubscriber { kind, wire, choice };
-        let before = self.hub.subscribe(channel.clone(), place, subscriber);
-        if before.is_none() {
-            self.meter.add(weight(&channel, wire));
+    pub(super) fn insert(&mut self, index: usize, wire: WireFormat, subscription: NewSubscription) {
+        let NewSubscription { channel, kind, delivery_options } = subscription;
+        let filter_id =
+            delivery_options.map(|delivery_options| self.filters.add(&channel, *delivery_options));
+        let subscriber = HubSubscriber { kind, wire, filter_id };
+        let previous = self.hub.subscribe(channel.clone(), index, subscriber);
+        if previous.is_none() {
+            self.memory_tracker.add(subscription_bytes(&channel, wire));
         }
-        self.choosy.forget(&channel, before);
+        self.filters.remove(&channel, previous);
     }
 
-    pub(super) fn end(&mut self, place: usize, channel: &Channel) {
-        let before = self.hub.unsubscribe(channel, place);
-        if let Some(subscriber) = before {
-            self.meter.sub(weight(channel, subscriber.wire));
+    pub(super) fn remove(&mut self, index: usize, channel: &Channel) {
+        let previous = self.hub.unsubscribe(channel, index);
+        if let Some(subscriber) = previous {
+            self.memory_tracker.sub(subscription_bytes(channel, subscriber.wire));
         }
-        self.choosy.forget(channel, before);
+        self.filters.remove(channel, previous);
     }
 
     /// Whether and how a publication of this channel may be dropped while it waits for a client.
-    pub(super) fn mark(&self, channel: &Channel, rules: &Rules) -> FrameMark {
-        if !self.drops {
-            return FrameMark::KEPT;
+    pub(super) fn drop_policy(&self, channel: &Channel, rules: &Rules) -> DropPolicy {
+        if !self.may_drop {
+            return DropPolicy::KEEP;
         }
         match rules.channels.of(channel).map(|namespace| namespace.slow_reader) {
-            Some(SlowReader::DropOldest) => FrameMark::OLDEST,
-            Some(SlowReader::Latest) => FrameMark::latest(xxh3_64(channel.as_str().as_bytes())),
-            Some(SlowReader::Disconnect) | None => FrameMark::KEPT,
+            Some(SlowConsumerPolicy::DropOldest) => DropPolicy::DROP_OLDEST,
+            Some(SlowConsumerPolicy::Latest) => {
+                DropPolicy::keep_latest(xxh3_64(channel.as_str().as_bytes()))
+            }
+            Some(SlowConsumerPolicy::Disconnect) | None => DropPolicy::KEEP,
         }
     }
 }
 
 /// Bytes that a subscription to this channel takes.
-fn weight(channel: &Channel, wire: Wire) -> usize {
-    let place = if wire == Wire::OneWayEvents { PLACE_BYTES } else { 0 };
-    SUBSCRIPTION_BYTES + channel.as_str().len() + place
+fn subscription_bytes(channel: &Channel, wire: WireFormat) -> usize {
+    let position_bytes = if wire == WireFormat::UniSse { POSITION_BYTES } else { 0 };
+    SUBSCRIPTION_BYTES + channel.as_str().len() + position_bytes
 }
 
 /// Whether any namespace drops publications for slow clients.
-fn drops(channels: &Channels) -> bool {
-    let Channels { plain, inbox, status, namespaces, .. } = channels;
+fn any_namespace_drops(channels: &Channels) -> bool {
+    let Channels { without_namespace: plain, inbox, status, namespaces, .. } = channels;
     let mut all = [plain, inbox, status].into_iter().chain(namespaces.values());
-    all.any(|namespace| namespace.slow_reader != SlowReader::Disconnect)
+    all.any(|namespace| namespace.slow_reader != SlowConsumerPolicy::Disconnect)
 }

@@ -1,127 +1,140 @@
 //! Work that is due at certain times: pings, timeouts, expiry, draining.
 use bytes::Bytes;
 
-use crate::protocol::codes::Disconnect;
+use crate::protocol::codes::DisconnectCode;
 
 use super::Shard;
-use crate::gateway::connection::{ConnectionKey, Due};
+use crate::gateway::connection::{ConnectionKey, Deadlines};
 use crate::gateway::refusals::Cause;
 use crate::gateway::socket::Socket;
-use crate::gateway::wheel::{TICKS_PER_SECOND, ticks};
+use crate::gateway::timer_wheel::{TICKS_PER_SECOND, ticks};
 
 /// A backend that is asked about a client has answered by then, or the session does without. With a longer `timeout`
 /// of its hook, `client.auth_timeout` is longer, too.
-const ASKED_TICKS: u64 = 6 * TICKS_PER_SECOND;
+const HOOK_WAIT_TICKS: u64 = 6 * TICKS_PER_SECOND;
 /// How long a client may take to answer a close frame.
 pub(super) const CLOSE_WAIT_TICKS: u64 = 2 * TICKS_PER_SECOND;
 
 impl<S: Socket> Shard<S> {
     pub(super) fn handle_tick(&mut self) {
-        self.requests.tell_rest();
-        self.stats.published.gather(&mut self.requests.published);
-        self.stats.delivered.gather(&mut self.queue.underway.took);
+        self.requests.flush();
+        self.stats.publish_latency.merge_from(&mut self.requests.publish_latencies);
+        self.stats.delivery_latency.merge_from(&mut self.queue.latency.latencies);
         let due = self.wheel.advance();
         let now = self.wheel.now();
         for key in due {
-            if self.connections.get_mut(key).is_some_and(|connection| connection.due.armed == now) {
+            if self
+                .connections
+                .get_mut(key)
+                .is_some_and(|connection| connection.deadlines.armed == now)
+            {
                 self.handle_due(key, now);
                 if let Some(connection) = self.connections.get_mut(key) {
-                    connection.arm(&mut self.wheel, &self.rules);
+                    connection.arm_timer(&mut self.wheel, &self.rules);
                 }
             }
         }
         if now.is_multiple_of(TICKS_PER_SECOND) {
-            self.members.check(now, &mut self.requests, &self.rules);
+            self.members.reconcile(now, &mut self.requests, &self.rules);
         }
-        self.lapses.renew();
-        self.tell_lapsed();
-        for key in self.leavers.drained(&mut self.connections, now) {
-            self.close(key, Disconnect::Shutdown, "");
+        self.resubscribes.refill_budget();
+        self.send_resubscribes();
+        for key in self.drainer.next_to_drain(&mut self.connections, now) {
+            self.close(key, DisconnectCode::Shutdown, "");
         }
-        for key in self.leavers.moved(&self.connections, now) {
+        for key in self.drainer.next_to_migrate(&self.connections, now) {
             self.stats.moved.add(1);
-            self.close(key, Disconnect::ForceReconnect, "");
+            self.close(key, DisconnectCode::ForceReconnect, "");
         }
-        self.unsent.let_go();
-        self.shed();
-        self.make_room();
+        self.unsent.sweep();
+        self.shed_load();
+        self.evict_partial_messages();
         self.write_batch();
     }
 
     fn handle_due(&mut self, key: ConnectionKey, now: u64) {
-        let unix = self.rules.unix_ms() / 1000;
+        let unix_seconds = self.rules.unix_ms() / 1000;
         let Some(connection) = self.connections.get_mut(key) else { return };
         let reached = |tick: u64| tick != 0 && tick <= now;
-        let Due { end, connect, ping, pong, retry, again, .. } = connection.due;
+        let Deadlines { close: deadline, connect, ping, pong, retry, resume: resume_at, .. } =
+            connection.deadlines;
         if connection.closing {
-            if reached(end) {
+            if reached(deadline) {
                 self.remove(key);
             }
             return;
         }
-        let [expired, ended] =
-            connection.ends(&self.rules).map(|end| end.is_some_and(|at| at <= unix));
-        let renews = connection.session.next_renewal(&self.rules).is_some_and(|at| at <= unix);
+        let [expired, subscription_expired] = connection
+            .expiries(&self.rules)
+            .map(|deadline| deadline.is_some_and(|at| at <= unix_seconds));
+        let renewal_due =
+            connection.session.next_renewal(&self.rules).is_some_and(|at| at <= unix_seconds);
         // The client has done its part. The question has a time limit of its own.
-        let wait = self.rules.times.connect_timeout;
-        let is_asked_about =
-            connection.session.inquiries.has_pending() && now < end + ASKED_TICKS.max(ticks(wait));
-        if reached(end) && !is_asked_about {
-            let why = format!("no connect command succeeded within {} s", wait.as_secs());
-            self.refuse(key, Disconnect::Stale, Cause::Stale, &why);
-        } else if reached(pong) && connection.is_behind() {
+        let timeout = self.rules.timeouts.connect_timeout;
+        let is_hook_pending = connection.session.hooks.has_pending()
+            && now < deadline + HOOK_WAIT_TICKS.max(ticks(timeout));
+        if reached(deadline) && !is_hook_pending {
+            let reason = format!("no connect command succeeded within {} s", timeout.as_secs());
+            self.refuse(key, DisconnectCode::Stale, Cause::Stale, &reason);
+        } else if reached(pong) && connection.is_backlogged() {
             // The client has much to read first. The next ping shows whether it reads at all.
-            connection.due.pong = ping + 1;
+            connection.deadlines.pong = ping + 1;
         } else if reached(pong) {
-            let wait = self.rules.times.pong_timeout.as_secs();
-            let why = format!("no answer to a ping came within {wait} s");
-            self.refuse(key, Disconnect::NoPong, Cause::Silent, &why);
+            let timeout = self.rules.timeouts.pong_timeout.as_secs();
+            let reason = format!("no answer to a ping came within {timeout} s");
+            self.refuse(key, DisconnectCode::NoPong, Cause::Silent, &reason);
         } else if expired {
-            self.close(key, Disconnect::Expired, "");
+            self.close(key, DisconnectCode::Expired, "");
         } else if reached(connect) {
-            self.session(key, |session, scene, effects| session.finish_connect(scene, effects));
+            self.with_session(key, |session, ctx, effects| session.finish_connect(ctx, effects));
         } else {
-            if ended {
-                self.session(key, |session, scene, effects| session.end_expired(scene, effects));
+            if subscription_expired {
+                self.with_session(key, |session, ctx, effects| {
+                    session.unsubscribe_expired(ctx, effects)
+                });
             }
-            if renews {
-                self.session(key, |session, scene, effects| session.renew(scene, effects));
+            if renewal_due {
+                self.with_session(key, |session, ctx, effects| {
+                    session.request_renewals(ctx, effects)
+                });
             }
             if reached(ping) {
                 self.ping(key, now);
             }
             if reached(retry) {
-                self.session(key, |session, scene, effects| session.retry_unready(scene, effects));
+                self.with_session(key, |session, ctx, effects| {
+                    session.retry_not_ready(ctx, effects)
+                });
                 if let Some(connection) = self.connections.get_mut(key) {
-                    connection.set_retry(now);
+                    connection.schedule_retry(now);
                 }
             }
-            if reached(again) {
-                if let Some(connection) = self.connections.open(key) {
-                    connection.due.again = 0;
-                    if connection.session.bookmark.as_ref().is_some_and(|it| it.is_untold()) {
+            if reached(resume_at) {
+                if let Some(connection) = self.connections.get_open(key) {
+                    connection.deadlines.resume = 0;
+                    if connection.session.sse_cursor.as_ref().is_some_and(|it| it.is_dirty()) {
                         self.queue.push(connection);
                     }
                 }
-                self.go_on(key);
+                self.resume(key);
             }
         }
     }
 
     fn ping(&mut self, key: ConnectionKey, now: u64) {
-        let times = self.rules.times;
-        let Some(connection) = self.connections.open(key) else { return };
-        if std::mem::replace(&mut connection.stuck, connection.writer.is_some()) {
+        let times = self.rules.timeouts;
+        let Some(connection) = self.connections.get_open(key) else { return };
+        if std::mem::replace(&mut connection.stalled, connection.writer.is_some()) {
             // Clients know when pings come. One that answers them in time may still not have read any.
-            return self.refuse(key, Disconnect::Slow, Cause::Slow, "it reads nothing");
+            return self.refuse(key, DisconnectCode::Slow, Cause::Slow, "it reads nothing");
         }
-        connection.due.ping = now + ticks(times.ping_interval);
-        if connection.due.pong != 0 {
+        connection.deadlines.ping = now + ticks(times.ping_interval);
+        if connection.deadlines.pong != 0 {
             // The client still has to read the last one.
             return;
         }
-        if connection.wire.answers_pings() {
-            connection.due.pong = now + ticks(times.pong_timeout);
+        if connection.wire.sends_pongs() {
+            connection.deadlines.pong = now + ticks(times.pong_timeout);
         }
         let frame = match connection.session.frame_pings {
             true => Bytes::from_static(b"\x89\x00"),
@@ -132,30 +145,30 @@ impl<S: Socket> Shard<S> {
 
     /// After the connect reply, adds what waited for it and begins the pings, spread over time.
     pub(super) fn handle_connected(&mut self, key: ConnectionKey) {
-        let (interval, now) = (ticks(self.rules.times.ping_interval), self.wheel.now());
-        let first = now + rand::random_range(interval.div_ceil(2)..=interval);
-        let Some(connection) = self.connections.open(key) else { return };
-        connection.due = Due { ping: first, ..Due::default() };
-        let held = connection.held.take().unwrap_or_default();
-        connection.backlog.append(held.frames);
-        connection.set_retry(now);
-        connection.arm(&mut self.wheel, &self.rules);
+        let (interval, now) = (ticks(self.rules.timeouts.ping_interval), self.wheel.now());
+        let first_ping = now + rand::random_range(interval.div_ceil(2)..=interval);
+        let Some(connection) = self.connections.get_open(key) else { return };
+        connection.deadlines = Deadlines { ping: first_ping, ..Deadlines::default() };
+        let buffered = connection.pre_connect.take().unwrap_or_default();
+        connection.backlog.append(buffered.frames);
+        connection.schedule_retry(now);
+        connection.arm_timer(&mut self.wheel, &self.rules);
         self.queue.push(connection);
         // Its next message may have begun while it was a stranger.
-        self.count_unfinished(key, usize::MAX, true);
-        if !held.commands.is_empty() {
-            self.handle_first(key, &held.commands);
-            self.count_unfinished(key, held.commands.capacity(), true);
+        self.track_partial_message(key, usize::MAX, true);
+        if !buffered.commands.is_empty() {
+            self.handle_resumed_commands(key, &buffered.commands);
+            self.track_partial_message(key, buffered.commands.capacity(), true);
         }
-        self.go_on(key);
+        self.resume(key);
     }
 
     /// Tells clients to subscribe again where their subscriptions have lapsed, as many as this tick allows.
-    pub(super) fn tell_lapsed(&mut self) {
-        while let Some((key, channel)) = self.lapses.next() {
+    pub(super) fn send_resubscribes(&mut self) {
+        while let Some((key, channel)) = self.resubscribes.next() {
             self.stats.resubscribes.add(1);
-            self.session(key, |session, _, effects| {
-                session.subscriptions.tell_lapsed(&channel, effects)
+            self.with_session(key, |session, _, effects| {
+                session.subscriptions.send_resubscribe(&channel, effects)
             });
         }
     }

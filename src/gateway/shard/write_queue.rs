@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::mem::{replace, take};
 
-use super::crowds::{Crowds, WRITES_A_TURN};
-use super::underway::Underway;
+use super::large_channels::{LargeChannelQueue, WRITES_PER_SLICE};
+use super::latency::LatencyTracker;
 use crate::gateway::connection::{Connection, ConnectionKey};
 
 /// See the module.
@@ -13,89 +13,91 @@ pub(super) struct WriteQueue {
     /// Connections to write to at the end of the batch.
     batch: VecDeque<ConnectionKey>,
     /// Connections to write to a few at a time.
-    pub(super) crowds: Crowds,
+    pub(super) large_channels: LargeChannelQueue,
     /// Whether a task writes to them.
-    crowds_written: bool,
+    has_large_channel_task: bool,
     /// How many other connections the shard has written to since the crowds came or last had a turn.
-    written_before: usize,
+    writes_since_slice: usize,
     /// Connections for which much waits, mostly long answers: a history, or the presence of a large room. All members of
     /// a room may ask at the same moment, so the shard writes to these clients one after the other.
-    long: VecDeque<ConnectionKey>,
+    large_backlogs: VecDeque<ConnectionKey>,
     /// Whether a task writes to them.
-    long_written: bool,
-    pub(super) underway: Underway,
+    has_large_backlog_task: bool,
+    pub(super) latency: LatencyTracker,
 }
 
 /// The lists of a [`WriteQueue`] that a connection is on.
 #[derive(Debug, Default)]
-pub(in crate::gateway) struct Listed {
+pub(in crate::gateway) struct QueueFlags {
     pub(super) batch: bool,
     /// Each bit stands for one size of channel.
-    pub(super) crowds: u16,
-    pub(super) long: bool,
+    pub(super) size_classes: u16,
+    pub(super) large_backlog: bool,
 }
 
 impl WriteQueue {
     /// Lists a connection for the end of the batch.
     pub(super) fn push<S>(&mut self, connection: &mut Connection<S>) {
-        if !replace(&mut connection.listed.batch, true) {
+        if !replace(&mut connection.queue_flags.batch, true) {
             self.batch.push_back(connection.key);
         }
     }
 
-    /// Lists a subscriber of a channel. `size` is that of the channel, if it is large.
-    pub(super) fn push_subscriber<S>(&mut self, it: &mut Connection<S>, size: Option<usize>) {
-        match size {
-            Some(size) => self.crowds.push(size, it.key, &mut it.listed.crowds),
+    /// Lists a subscriber of a channel. `size_class` is that of the channel, if it is large.
+    pub(super) fn push_subscriber<S>(&mut self, it: &mut Connection<S>, size_class: Option<usize>) {
+        match size_class {
+            Some(size_class) => {
+                self.large_channels.push(size_class, it.key, &mut it.queue_flags.size_classes)
+            }
             None => self.push(it),
         }
     }
 
     /// Lists a connection for which much waits. Returns whether a task must begin to write to them.
-    pub(super) fn push_long<S>(&mut self, connection: &mut Connection<S>) -> bool {
-        if replace(&mut connection.listed.long, true) {
+    pub(super) fn push_large_backlog<S>(&mut self, connection: &mut Connection<S>) -> bool {
+        if replace(&mut connection.queue_flags.large_backlog, true) {
             return false;
         }
-        self.long.push_back(connection.key);
-        !replace(&mut self.long_written, true)
+        self.large_backlogs.push_back(connection.key);
+        !replace(&mut self.has_large_backlog_task, true)
     }
 
     /// The next connection of the batch.
     pub(super) fn next(&mut self) -> Option<ConnectionKey> {
         let next = self.batch.pop_front()?;
-        self.written_before += 1;
+        self.writes_since_slice += 1;
         Some(next)
     }
 
     /// The next connection for which much waits. The task that writes to them ends when there is none.
-    pub(super) fn next_long(&mut self) -> Option<ConnectionKey> {
-        let next = self.long.pop_front();
-        self.long_written = next.is_some();
+    pub(super) fn next_large_backlog(&mut self) -> Option<ConnectionKey> {
+        let next = self.large_backlogs.pop_front();
+        self.has_large_backlog_task = next.is_some();
         next
     }
 
     /// The number of connections of the crowds that have their turn now. If the shard has written to more other
     /// connections meanwhile, it is that number, so that the crowds don't wait for ever on a busy shard.
-    pub(super) fn turn(&mut self) -> usize {
-        take(&mut self.written_before).max(WRITES_A_TURN)
+    pub(super) fn slice_len(&mut self) -> usize {
+        take(&mut self.writes_since_slice).max(WRITES_PER_SLICE)
     }
 
     /// The shard has written to all connections of the batch. Returns whether a task must begin to write to the crowds.
     /// `now` is in microseconds.
     pub(super) fn batch_written(&mut self, now: impl FnOnce() -> u64) -> bool {
-        self.underway.batch_written(now);
-        let begins = !self.crowds_written && !self.crowds.is_empty();
-        if begins {
-            (self.crowds_written, self.written_before) = (true, 0);
+        self.latency.batch_written(now);
+        let must_spawn = !self.has_large_channel_task && !self.large_channels.is_empty();
+        if must_spawn {
+            (self.has_large_channel_task, self.writes_since_slice) = (true, 0);
         }
-        begins
+        must_spawn
     }
 
     /// The shard has written to some connections of the crowds. Returns whether any are left. If not, the task that writes
     /// to them ends.
-    pub(super) fn turn_written(&mut self, now: impl Fn() -> u64) -> bool {
-        self.underway.crowds_written(&self.crowds, now);
-        self.crowds_written = !self.crowds.is_empty();
-        self.crowds_written
+    pub(super) fn slice_written(&mut self, now: impl Fn() -> u64) -> bool {
+        self.latency.large_channels_written(&self.large_channels, now);
+        self.has_large_channel_task = !self.large_channels.is_empty();
+        self.has_large_channel_task
     }
 }

@@ -27,8 +27,8 @@ struct MemoryPipe {
     bytes: VecDeque<u8>,
     bytes_max: usize,
     closed: bool,
-    /// See [`Socket::give_up_after`]. Nothing is lost in memory, so this only tells tests.
-    silence: Option<Duration>,
+    /// See [`Socket::set_user_timeout`]. Nothing is lost in memory, so this only tells tests.
+    user_timeout: Option<Duration>,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -49,7 +49,7 @@ impl MemorySocket {
                 bytes: VecDeque::new(),
                 bytes_max,
                 closed: false,
-                silence: None,
+                user_timeout: None,
                 reader: None,
                 writer: None,
             }))
@@ -59,8 +59,8 @@ impl MemorySocket {
     }
 
     /// After which silence the other end gives up; `None` = it leaves that to the system.
-    pub fn given_up_after(&self) -> Option<Duration> {
-        lock(&self.incoming).silence
+    pub fn peer_user_timeout(&self) -> Option<Duration> {
+        lock(&self.incoming).user_timeout
     }
 }
 
@@ -75,12 +75,12 @@ impl Drop for MemorySocket {
 }
 
 impl Socket for MemorySocket {
-    fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
+    fn try_read(&self, buf: &mut [u8]) -> io::Result<usize> {
         let mut pipe = lock(&self.incoming);
         if pipe.bytes.is_empty() {
             return if pipe.closed { Ok(0) } else { Err(io::ErrorKind::WouldBlock.into()) };
         }
-        let read = io::Read::read(&mut pipe.bytes, into)?;
+        let read = io::Read::read(&mut pipe.bytes, buf)?;
         if let Some(writer) = pipe.writer.take() {
             writer.wake();
         }
@@ -94,8 +94,8 @@ impl Socket for MemorySocket {
         }
         let mut written = 0;
         for slice in slices {
-            let room = pipe.bytes_max.saturating_sub(pipe.bytes.len());
-            let part = &slice[..slice.len().min(room)];
+            let free = pipe.bytes_max.saturating_sub(pipe.bytes.len());
+            let part = &slice[..slice.len().min(free)];
             pipe.bytes.extend(part);
             written += part.len();
         }
@@ -108,14 +108,14 @@ impl Socket for MemorySocket {
         Ok(written)
     }
 
-    fn end_writing(&self) {
+    fn shutdown_write(&self) {
         let mut pipe = lock(&self.outgoing);
         pipe.closed = true;
         pipe.wake();
     }
 
-    fn give_up_after(&self, silence: Duration) {
-        lock(&self.outgoing).silence = Some(silence);
+    fn set_user_timeout(&self, timeout: Duration) {
+        lock(&self.outgoing).user_timeout = Some(timeout);
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -149,9 +149,9 @@ impl AsyncRead for MemorySocket {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        poll_read(&*self, into, || self.poll_readable(context))
+        poll_read(&*self, buf, || self.poll_readable(context))
     }
 }
 
@@ -169,7 +169,7 @@ impl AsyncWrite for MemorySocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.end_writing();
+        self.shutdown_write();
         Poll::Ready(Ok(()))
     }
 }
@@ -232,9 +232,9 @@ mod tests {
         assert_eq!(full.kind(), io::ErrorKind::WouldBlock);
         let reader = async {
             b.readable().await.expect("bytes are there");
-            let mut into = [0; 8];
-            assert_eq!(b.try_read(&mut into).ok(), Some(4));
-            assert_eq!(&into[..4], b"abcd");
+            let mut buf = [0; 8];
+            assert_eq!(b.try_read(&mut buf).ok(), Some(4));
+            assert_eq!(&buf[..4], b"abcd");
         };
         let (written, ()) = tokio::join!(a.writable(), reader);
         written.expect("room again");
@@ -242,14 +242,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_is_read_after_the_bytes() {
+    async fn eof_is_read_after_the_data() {
         let (a, b) = MemorySocket::pair(4);
         a.try_write_vectored(&[IoSlice::new(b"x")]).expect("room");
         drop(a);
-        let mut into = [0; 8];
-        assert_eq!(b.try_read(&mut into).ok(), Some(1));
+        let mut buf = [0; 8];
+        assert_eq!(b.try_read(&mut buf).ok(), Some(1));
         b.readable().await.expect("the end is readable");
-        assert_eq!(b.try_read(&mut into).ok(), Some(0));
+        assert_eq!(b.try_read(&mut buf).ok(), Some(0));
         assert!(b.try_write_vectored(&[IoSlice::new(b"x")]).is_err());
     }
 }

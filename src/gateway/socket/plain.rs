@@ -7,23 +7,23 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::tls::{Mistake, Noted};
+use super::tls::{TlsError, TlsErrorCell};
 
 /// How each TLS connection begins: a handshake record of a version whose first byte never changed.
-const TLS_BEGINS: [u8; 2] = [0x16, 0x03];
+const TLS_RECORD_PREFIX: [u8; 2] = [0x16, 0x03];
 
 /// See the module.
 #[derive(Debug)]
 pub struct PlainStream {
     io: TcpStream,
     /// Whether the client has sent something.
-    began: bool,
-    pub(super) noted: Noted,
+    received_data: bool,
+    pub(super) tls_error: TlsErrorCell,
 }
 
 impl PlainStream {
     pub(super) fn new(io: TcpStream) -> Self {
-        Self { io, began: false, noted: Noted::default() }
+        Self { io, received_data: false, tls_error: TlsErrorCell::default() }
     }
 
     pub(super) fn into_inner(self) -> TcpStream {
@@ -35,15 +35,15 @@ impl AsyncRead for PlainStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = into.filled().len();
-        ready!(Pin::new(&mut self.io).poll_read(context, into))?;
-        if !std::mem::replace(&mut self.began, true)
-            && into.filled()[before..].starts_with(&TLS_BEGINS)
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(context, buf))?;
+        if !std::mem::replace(&mut self.received_data, true)
+            && buf.filled()[before..].starts_with(&TLS_RECORD_PREFIX)
         {
-            let error = Mistake::Tls.into();
-            self.noted.look(&error);
+            let error = TlsError::TlsOnPlaintextPort.into();
+            self.tls_error.record(&error);
             return Poll::Ready(Err(error));
         }
         Poll::Ready(Ok(()))

@@ -1,8 +1,8 @@
 //! TLS for clients. The handshake happens when HTTP first reads or writes, so accepting never waits for a client,
 //! and the time limits for requests hold for it, too.
 mod certificate;
+mod error;
 mod listener;
-mod mistake;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -19,18 +19,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Socket, Transport, poll_read, poll_write};
 pub use certificate::{Certificate, CertificateError, Pem};
+pub use error::{TlsError, TlsErrorCell};
 pub use listener::{TlsListener, TlsStream};
-pub use mistake::{Mistake, Noted};
-use session::{Say, TlsSession};
+use session::{Output, TlsSession};
 
 /// Payload of the records that are sent, as much as one may have. No more waits sealed for a slow client.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// Bytes that are read at once. The largest record fits in, and so does any sensible beginning of a handshake.
-const ARRIVED_BYTES_MAX: usize = 32 * 1024;
+const READ_BYTES_MAX: usize = 32 * 1024;
 /// How often more is read of a request without TLS. Sensible ones fit into one read.
-const UNREAD_MAX: usize = 4;
+const DISCARD_READS_MAX: usize = 4;
 /// The answer to a request without TLS.
-const NO_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\
+const TLS_REQUIRED_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\
     content-type: text/plain; charset=utf-8\r\ncontent-length: 50\r\n\r\n\
     this port speaks only TLS: use https:// or wss://\n";
 
@@ -40,14 +40,14 @@ thread_local! {
 
 /// The buffers that all connections of a thread share.
 struct Buffers {
-    arrived: Vec<u8>,
+    incoming: Vec<u8>,
     payload: Vec<u8>,
-    sealed: Vec<u8>,
+    outgoing: Vec<u8>,
 }
 
 impl Buffers {
     fn new() -> Self {
-        Self { arrived: vec![0; ARRIVED_BYTES_MAX], payload: Vec::new(), sealed: Vec::new() }
+        Self { incoming: vec![0; READ_BYTES_MAX], payload: Vec::new(), outgoing: Vec::new() }
     }
 }
 
@@ -65,16 +65,21 @@ struct TlsState {
     unsent: Vec<u8>,
     /// Whether the first byte that is written next is sealed already. While records wait, the last byte in them
     /// isn't called written: so the caller knows that there is more to do, and comes back when there is room.
-    ahead: bool,
+    last_byte_unreported: bool,
     /// Whether the client has sent something.
-    began: bool,
+    received_data: bool,
 }
 
 impl<S: Socket> TlsSocket<S> {
     /// Speaks TLS as a server.
     pub fn new(io: S, config: Arc<ServerConfig>) -> io::Result<Self> {
-        let session = Box::new(TlsSession::new(config).map_err(Mistake::from)?);
-        let state = TlsState { session, unsent: Vec::new(), ahead: false, began: false };
+        let session = Box::new(TlsSession::new(config).map_err(TlsError::from)?);
+        let state = TlsState {
+            session,
+            unsent: Vec::new(),
+            last_byte_unreported: false,
+            received_data: false,
+        };
         Ok(Self { io, state: RefCell::new(state) })
     }
 
@@ -84,48 +89,51 @@ impl<S: Socket> TlsSocket<S> {
     }
 
     /// Reads once, and returns how much payload is in `into`. None may have come yet.
-    fn receive(&self, state: &mut TlsState, into: &mut [u8]) -> io::Result<usize> {
-        BUFFERS.with_borrow_mut(|Buffers { arrived, sealed, .. }| {
+    fn receive(&self, state: &mut TlsState, buf: &mut [u8]) -> io::Result<usize> {
+        BUFFERS.with_borrow_mut(|Buffers { incoming, outgoing, .. }| {
             // A handshake that begins with more than the buffer ends here: no bytes are read then.
-            let kept = state.session.partial.len();
-            let read = self.io.try_read(&mut arrived[kept..])?;
-            arrived[..kept].copy_from_slice(&state.session.partial);
+            let partial_len = state.session.partial.len();
+            let read = self.io.try_read(&mut incoming[partial_len..])?;
+            incoming[..partial_len].copy_from_slice(&state.session.partial);
             if read == 0 {
-                state.session.ended = true;
+                state.session.peer_closed = true;
                 return Ok(0);
             }
-            if !std::mem::replace(&mut state.began, true) && arrived[0].is_ascii_alphabetic() {
-                self.refuse_plain(&mut arrived[..]);
-                return Err(Mistake::NoTls.into());
+            if !std::mem::replace(&mut state.received_data, true)
+                && incoming[0].is_ascii_alphabetic()
+            {
+                self.refuse_plaintext(&mut incoming[..]);
+                return Err(TlsError::PlaintextOnTlsPort.into());
             }
-            sealed.clear();
-            let opened = state.session.open(&mut arrived[..kept + read], into, sealed);
-            let sent = self.send(&mut state.unsent, sealed);
-            let opened = opened.map_err(Mistake::from)?;
-            sent.map(|_| opened)
+            outgoing.clear();
+            let decrypted =
+                state.session.decrypt(&mut incoming[..partial_len + read], buf, outgoing);
+            let sent = self.send(&mut state.unsent, outgoing);
+            let decrypted = decrypted.map_err(TlsError::from)?;
+            sent.map(|_| decrypted)
         })
     }
 
     /// Answers a request that came without TLS.
-    fn refuse_plain(&self, unread: &mut [u8]) {
+    fn refuse_plaintext(&self, scratch: &mut [u8]) {
         // The client may be gone, and then it isn't told.
-        let _told = self.io.try_write_vectored(&[IoSlice::new(NO_TLS)]);
-        self.io.end_writing();
+        let _sent = self.io.try_write_vectored(&[IoSlice::new(TLS_REQUIRED_RESPONSE)]);
+        self.io.shutdown_write();
         // Closing a socket with unread bytes would destroy the answer.
-        for _ in 0..UNREAD_MAX {
-            if !matches!(self.io.try_read(unread), Ok(read) if read > 0) {
+        for _ in 0..DISCARD_READS_MAX {
+            if !matches!(self.io.try_read(scratch), Ok(read) if read > 0) {
                 return;
             }
         }
     }
 
-    /// Sends what waits, and `sealed` behind it. Returns whether there was room for all; the rest waits.
-    fn send(&self, unsent: &mut Vec<u8>, sealed: &[u8]) -> io::Result<bool> {
+    /// Sends what waits, and `outgoing` behind it. Returns whether there was room for all; the rest waits.
+    fn send(&self, unsent: &mut Vec<u8>, outgoing: &[u8]) -> io::Result<bool> {
         if unsent.is_empty() {
-            let sent = self.write(sealed)?;
-            unsent.extend_from_slice(&sealed[sent..]);
+            let sent = self.write(outgoing)?;
+            unsent.extend_from_slice(&outgoing[sent..]);
         } else {
-            unsent.extend_from_slice(sealed);
+            unsent.extend_from_slice(outgoing);
             let sent = self.write(unsent)?;
             unsent.drain(..sent);
         }
@@ -150,7 +158,7 @@ impl<S: Socket> TlsSocket<S> {
     }
 
     /// Waits until the handshake can go on. The client may have to read something for that.
-    fn poll_both(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush_and_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &mut *self.state.borrow_mut();
         while !state.unsent.is_empty() && self.io.poll_writable(context)?.is_ready() {
             self.send(&mut state.unsent, &[])?;
@@ -160,7 +168,7 @@ impl<S: Socket> TlsSocket<S> {
 
     fn poll_handshake(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.try_handshake()? {
-            ready!(self.poll_both(context))?;
+            ready!(self.poll_flush_and_readable(context))?;
         }
         Poll::Ready(Ok(()))
     }
@@ -170,7 +178,7 @@ impl<S: Socket> TlsSocket<S> {
         let state = &mut *self.state.borrow_mut();
         while state.session.is_handshaking() {
             match self.receive(state, &mut []) {
-                Ok(_) if state.session.ended => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(_) if state.session.peer_closed => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
@@ -181,14 +189,14 @@ impl<S: Socket> TlsSocket<S> {
 }
 
 impl<S: Socket> Socket for TlsSocket<S> {
-    fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
+    fn try_read(&self, buf: &mut [u8]) -> io::Result<usize> {
         let state = &mut *self.state.borrow_mut();
         loop {
-            let waited = state.session.take_opened(into);
-            if waited > 0 || state.session.ended {
-                return Ok(waited);
+            let buffered = state.session.take_plaintext(buf);
+            if buffered > 0 || state.session.peer_closed {
+                return Ok(buffered);
             }
-            let read = self.receive(state, into)?;
+            let read = self.receive(state, buf)?;
             if read > 0 {
                 return Ok(read);
             }
@@ -200,36 +208,36 @@ impl<S: Socket> Socket for TlsSocket<S> {
         if !self.send(&mut state.unsent, &[])? {
             return Err(ErrorKind::WouldBlock.into());
         }
-        BUFFERS.with_borrow_mut(|Buffers { payload, sealed, .. }| {
+        BUFFERS.with_borrow_mut(|Buffers { payload, outgoing, .. }| {
             gather(slices, payload);
-            sealed.clear();
-            let new = &payload[usize::from(state.ahead).min(payload.len())..];
-            state.session.seal(Say::Data(new), sealed).map_err(Mistake::from)?;
-            state.ahead = !self.send(&mut state.unsent, sealed)?;
-            match payload.len() - usize::from(state.ahead) {
-                0 if state.ahead => Err(ErrorKind::WouldBlock.into()),
+            outgoing.clear();
+            let new = &payload[usize::from(state.last_byte_unreported).min(payload.len())..];
+            state.session.encrypt(Output::Data(new), outgoing).map_err(TlsError::from)?;
+            state.last_byte_unreported = !self.send(&mut state.unsent, outgoing)?;
+            match payload.len() - usize::from(state.last_byte_unreported) {
+                0 if state.last_byte_unreported => Err(ErrorKind::WouldBlock.into()),
                 written => Ok(written),
             }
         })
     }
 
-    fn end_writing(&self) {
+    fn shutdown_write(&self) {
         let state = &mut *self.state.borrow_mut();
-        let mut sealed = Vec::new();
+        let mut outgoing = Vec::new();
         // An error means that the client is gone, and reading will tell.
-        if state.session.seal(Say::End, &mut sealed).is_ok() {
-            let _sent = self.send(&mut state.unsent, &sealed);
+        if state.session.encrypt(Output::CloseNotify, &mut outgoing).is_ok() {
+            let _sent = self.send(&mut state.unsent, &outgoing);
         }
-        self.io.end_writing();
+        self.io.shutdown_write();
     }
 
-    fn give_up_after(&self, silence: Duration) {
-        self.io.give_up_after(silence);
+    fn set_user_timeout(&self, timeout: Duration) {
+        self.io.set_user_timeout(timeout);
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let session = &self.state.borrow().session;
-        match session.has_opened() || session.ended {
+        match session.has_plaintext() || session.peer_closed {
             true => Poll::Ready(Ok(())),
             false => self.io.poll_readable(context),
         }
@@ -241,15 +249,15 @@ impl<S: Socket> Socket for TlsSocket<S> {
 }
 
 /// Copies the payload of the next record. It never ends behind the first byte of a further slice: that byte
-/// couldn't be held back, see [`TlsState::ahead`], because a caller may replace a slice of which nothing is written.
+/// couldn't be held back, see [`TlsState::last_byte_unreported`], because a caller may replace a slice of which nothing is written.
 fn gather(slices: &[IoSlice<'_>], payload: &mut Vec<u8>) {
     payload.clear();
     for slice in slices {
-        let part = slice.len().min(PAYLOAD_BYTES_MAX - payload.len());
-        if part == 1 && !payload.is_empty() {
+        let len = slice.len().min(PAYLOAD_BYTES_MAX - payload.len());
+        if len == 1 && !payload.is_empty() {
             return;
         }
-        payload.extend_from_slice(&slice[..part]);
+        payload.extend_from_slice(&slice[..len]);
     }
 }
 
@@ -257,9 +265,9 @@ impl<S: Socket + Unpin> AsyncRead for TlsSocket<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        poll_read(&*self, into, || self.poll_both(context))
+        poll_read(&*self, buf, || self.poll_flush_and_readable(context))
     }
 }
 
@@ -282,7 +290,7 @@ impl<S: Socket + Unpin> AsyncWrite for TlsSocket<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.as_mut().poll_flush(context))?;
-        self.end_writing();
+        self.shutdown_write();
         Poll::Ready(Ok(()))
     }
 }

@@ -6,18 +6,18 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
-use super::rig::{Client, Rig, config, run, token};
-use crate::config::Bounds;
+use super::harness::{Client, Harness, config, run, token};
+use crate::config::ClientLimits;
 use crate::gateway::token::KeySet;
-use crate::gateway::{GatewayConfig, Times};
+use crate::gateway::{GatewayConfig, Timeouts};
 
 /// When the tests begin, in seconds of the Unix epoch.
 const NOW: u64 = 1_800_000_000;
 
 /// A wall clock that goes with the paused one.
-fn wall() -> Duration {
-    thread_local!(static BEGUN: Instant = Instant::now());
-    BEGUN.with(|begun| Duration::from_secs(NOW) + begun.elapsed())
+fn wall_clock() -> Duration {
+    thread_local!(static STARTED: Instant = Instant::now());
+    STARTED.with(|started| Duration::from_secs(NOW) + started.elapsed())
 }
 
 /// Channels that begin with `$` need a token.
@@ -25,32 +25,32 @@ fn with_prefix() -> GatewayConfig {
     let mut config = config();
     config.tokens.private_prefix = Some("$".to_owned());
     config.channels.private_prefix = "$".to_owned();
-    GatewayConfig { wall, ..config }
+    GatewayConfig { wall_clock, ..config }
 }
 
 async fn subscribe(client: &mut Client, channel: &str, claims: Value) -> Value {
     let token = token(&claims);
-    client.ask(json!({"id": 5, "subscribe": {"channel": channel, "token": token}})).await
+    client.request(json!({"id": 5, "subscribe": {"channel": channel, "token": token}})).await
 }
 
-async fn connect(rig: &Rig, claims: Value) -> (Client, Value) {
-    let mut client = rig.open("").await;
-    let reply = client.ask(json!({"id": 1, "connect": {"token": token(&claims)}})).await;
+async fn connect(harness: &Harness, claims: Value) -> (Client, Value) {
+    let mut client = harness.open("").await;
+    let reply = client.request(json!({"id": 1, "connect": {"token": token(&claims)}})).await;
     (client, reply["connect"].clone())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_opens_channels_that_are_closed_otherwise() {
-    run(with_prefix(), async |rig| {
-        let mut alice = rig.connect("alice").await;
+async fn a_token_grants_access_to_restricted_channels() {
+    run(with_prefix(), async |harness| {
+        let mut alice = harness.connect("alice").await;
         for channel in ["quiet:x", "$secret", "dm#bob"] {
-            let plain = json!({"id": 2, "subscribe": {"channel": channel}});
-            assert_eq!(alice.ask(plain).await["error"]["code"], 103, "{channel}");
+            let without_token = json!({"id": 2, "subscribe": {"channel": channel}});
+            assert_eq!(alice.request(without_token).await["error"]["code"], 103, "{channel}");
             let claims = json!({"sub": "alice", "channel": channel, "data": {"n": 1}});
             let reply = subscribe(&mut alice, channel, claims).await;
             assert_eq!(reply["subscribe"], json!({"data": {"n": 1}}), "{channel}");
         }
-        let mut again = rig.connect("alice").await;
+        let mut again = harness.connect("alice").await;
         for claims in [
             json!({"sub": "alice", "channel": "$other"}),
             json!({"sub": "bob", "channel": "$secret"}),
@@ -68,9 +68,9 @@ async fn a_token_opens_channels_that_are_closed_otherwise() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_may_name_its_connection_in_the_form_of_a_uuid() {
-    run(with_prefix(), async |rig| {
-        let (mut alice, reply) = connect(&rig, json!({"sub": "alice"})).await;
+async fn a_token_may_identify_its_connection_in_uuid_format() {
+    run(with_prefix(), async |harness| {
+        let (mut alice, reply) = connect(&harness, json!({"sub": "alice"})).await;
         let id = reply["client"].as_str().expect("an id");
         let parts = [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]];
         let claims = json!({"sub": "alice", "channel": "$x", "client": parts.join("-")});
@@ -80,10 +80,10 @@ async fn a_token_may_name_its_connection_in_the_form_of_a_uuid() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_time_far_ahead_fits_into_the_numbers_of_sdks() {
-    run(with_prefix(), async |rig| {
+async fn a_distant_expiry_is_capped_to_a_ttl_that_sdks_can_handle() {
+    run(with_prefix(), async |harness| {
         for exp in [NOW + 30 * 86_400, 9_999_999_999, NOW * 1000] {
-            let (mut alice, reply) = connect(&rig, json!({"sub": "alice", "exp": exp})).await;
+            let (mut alice, reply) = connect(&harness, json!({"sub": "alice", "exp": exp})).await;
             assert_eq!(reply["ttl"], 2_000_000, "{exp}");
             let claims = json!({"sub": "alice", "channel": "$x", "exp": exp});
             let reply = subscribe(&mut alice, "$x", claims).await;
@@ -94,22 +94,22 @@ async fn a_time_far_ahead_fits_into_the_numbers_of_sdks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_whose_token_is_wrong_gets_another_one() {
-    run(with_prefix(), async |rig| {
+async fn an_invalid_token_makes_the_client_fetch_another() {
+    run(with_prefix(), async |harness| {
         let forged = format!("{}x", token(&json!({"sub": "alice"})));
-        let wrong = [forged, token(&json!({"sub": "alice", "channels": ["none:x"]}))];
-        for wrong in &wrong {
-            let mut client = rig.open("").await;
-            let reply = client.ask(json!({"id": 1, "connect": {"token": wrong}})).await;
+        let invalid = [forged, token(&json!({"sub": "alice", "channels": ["none:x"]}))];
+        for invalid in &invalid {
+            let mut client = harness.open("").await;
+            let reply = client.request(json!({"id": 1, "connect": {"token": invalid}})).await;
             assert_eq!(reply["error"]["code"], 109, "{reply}");
         }
-        let mut alice = rig.connect("alice").await;
+        let mut alice = harness.connect("alice").await;
         subscribe(&mut alice, "$x", json!({"sub": "alice", "channel": "$x"})).await;
-        let refresh = json!({"channel": "$x", "token": wrong[0]});
-        let reply = alice.ask(json!({"id": 3, "sub_refresh": refresh})).await;
+        let refresh = json!({"channel": "$x", "token": invalid[0]});
+        let reply = alice.request(json!({"id": 3, "sub_refresh": refresh})).await;
         assert_eq!(reply["error"]["code"], 109, "{reply}");
         assert_eq!(alice.message().await["push"]["unsubscribe"]["code"], 2501);
-        alice.send(json!({"id": 4, "refresh": {"token": wrong[0]}})).await;
+        alice.send(json!({"id": 4, "refresh": {"token": invalid[0]}})).await;
         assert_eq!(alice.closed().await, 3005, "she connects again");
     })
     .await;
@@ -117,43 +117,43 @@ async fn a_client_whose_token_is_wrong_gets_another_one() {
 
 #[tokio::test(start_paused = true)]
 async fn private_channels_have_the_options_of_their_namespace() {
-    run(with_prefix(), async |rig| {
+    run(with_prefix(), async |harness| {
         let listed = json!({"sub": "alice", "channels": ["$chat:a"]});
-        let (mut alice, reply) = connect(&rig, listed).await;
+        let (mut alice, reply) = connect(&harness, listed).await;
         assert_eq!(reply["subs"]["$chat:a"]["recoverable"], true, "{reply}");
         let claims = json!({"sub": "alice", "channel": "$chat:b"});
         let reply = subscribe(&mut alice, "$chat:b", claims).await;
         assert_eq!(reply["subscribe"]["recoverable"], true, "{reply}");
-        alice.ask(json!({"id": 6, "publish": {"channel": "$chat:b", "data": 1}})).await;
-        assert_eq!(rig.core.published("$chat:b"), 1);
-        for (channel, why) in [
+        alice.request(json!({"id": 6, "publish": {"channel": "$chat:b", "data": 1}})).await;
+        assert_eq!(harness.core.published("$chat:b"), 1);
+        for (channel, reason) in [
             ("$chat:c", "subscription token"),
             ("$none:x", "[namespaces.none] isn't configured"),
             ("@room", "client.allow_status"),
             ("quiet:x", "namespaces.quiet.allow_subscribe"),
         ] {
-            let reply = alice.ask(json!({"id": 7, "subscribe": {"channel": channel}})).await;
-            let told = reply["error"]["message"].as_str().expect("an error");
-            assert!(told.contains(why), "{channel}: {told}");
+            let reply = alice.request(json!({"id": 7, "subscribe": {"channel": channel}})).await;
+            let message = reply["error"]["message"].as_str().expect("an error");
+            assert!(message.contains(reason), "{channel}: {message}");
         }
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn others_see_what_the_token_tells_about_the_client_in_this_channel() {
-    run(with_prefix(), async |rig| {
-        let mut alice = rig.connect("alice").await;
+async fn others_see_the_channel_info_of_a_subscription_token() {
+    run(with_prefix(), async |harness| {
+        let mut alice = harness.connect("alice").await;
         let claims = json!({"sub": "alice", "channel": "chat:x", "info": {"role": "host"}});
         subscribe(&mut alice, "chat:x", claims).await;
         let hidden = json!({"chat:x": {"override": {"presence": {"value": false}}}});
-        let (_bob, reply) = connect(&rig, json!({"sub": "bob", "subs": hidden})).await;
+        let (_bob, reply) = connect(&harness, json!({"sub": "bob", "subs": hidden})).await;
         assert!(reply["subs"]["chat:x"].is_object(), "{reply}");
-        let reply = alice.ask(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
+        let reply = alice.request(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
         let present = reply["presence"]["presence"].as_object().expect("clients");
         let infos: Vec<_> = present.values().map(|info| &info["chan_info"]).collect();
         assert_eq!(infos, [&json!({"role": "host"})], "Bob doesn't show");
-        alice.ask(json!({"id": 7, "publish": {"channel": "chat:x", "data": 1}})).await;
+        alice.request(json!({"id": 7, "publish": {"channel": "chat:x", "data": 1}})).await;
         let published = alice.message().await["push"]["pub"].take();
         assert_eq!(published["info"]["chan_info"], json!({"role": "host"}));
     })
@@ -161,16 +161,16 @@ async fn others_see_what_the_token_tells_about_the_client_in_this_channel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn others_see_what_new_tokens_tell_about_the_client() {
-    run(with_prefix(), async |rig| {
+async fn others_see_the_info_of_refreshed_tokens() {
+    run(with_prefix(), async |harness| {
         let claims = |n: u32| json!({"sub": "alice", "info": {"n": n}});
         let in_channel = |n: u32| json!({"sub": "alice", "channel": "chat:x", "info": {"n": n}});
-        let (mut alice, _) = connect(&rig, claims(1)).await;
+        let (mut alice, _) = connect(&harness, claims(1)).await;
         subscribe(&mut alice, "chat:x", in_channel(2)).await;
-        alice.ask(json!({"id": 2, "refresh": {"token": token(&claims(3))}})).await;
+        alice.request(json!({"id": 2, "refresh": {"token": token(&claims(3))}})).await;
         let refresh = json!({"channel": "chat:x", "token": token(&in_channel(4))});
-        alice.ask(json!({"id": 3, "sub_refresh": refresh})).await;
-        let reply = alice.ask(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
+        alice.request(json!({"id": 3, "sub_refresh": refresh})).await;
+        let reply = alice.request(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
         let present = reply["presence"]["presence"].as_object().expect("clients");
         let infos: Vec<_> =
             present.values().map(|it| [&it["conn_info"], &it["chan_info"]]).collect();
@@ -180,52 +180,52 @@ async fn others_see_what_new_tokens_tell_about_the_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_tokens_options_count_when_the_clients_own_subscription_ends() {
-    run(with_prefix(), async |rig| {
-        let mut alice = rig.connect("alice").await;
-        alice.ask(json!({"id": 2, "subscribe": {"channel": "chat:x"}})).await;
+async fn the_tokens_options_apply_after_the_client_unsubscribes() {
+    run(with_prefix(), async |harness| {
+        let mut alice = harness.connect("alice").await;
+        alice.request(json!({"id": 2, "subscribe": {"channel": "chat:x"}})).await;
         let hidden = json!({"chat:x": {"override": {"presence": {"value": false}}}});
         let claims = json!({"sub": "alice", "subs": hidden});
-        alice.ask(json!({"id": 3, "refresh": {"token": token(&claims)}})).await;
-        alice.ask(json!({"id": 4, "unsubscribe": {"channel": "chat:x"}})).await;
+        alice.request(json!({"id": 3, "refresh": {"token": token(&claims)}})).await;
+        alice.request(json!({"id": 4, "unsubscribe": {"channel": "chat:x"}})).await;
         assert!(alice.message().await["push"]["subscribe"].is_object(), "the server's begins");
-        let reply = alice.ask(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
+        let reply = alice.request(json!({"id": 6, "presence": {"channel": "chat:x"}})).await;
         assert_eq!(reply["presence"]["presence"], json!({}), "nobody sees her");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subscription_ends_with_its_token_unless_a_new_one_comes() {
-    run(with_prefix(), async |rig| {
-        let until = |exp: u64| json!({"sub": "alice", "channel": "$x", "exp": NOW + exp});
-        let refresh = |exp: u64| json!({"channel": "$x", "token": token(&until(exp))});
-        let mut alice = rig.connect("alice").await;
-        let early = alice.ask(json!({"id": 2, "sub_refresh": refresh(60)})).await;
+async fn a_subscription_expires_with_its_token_unless_refreshed() {
+    run(with_prefix(), async |harness| {
+        let claims_until = |exp: u64| json!({"sub": "alice", "channel": "$x", "exp": NOW + exp});
+        let refresh = |exp: u64| json!({"channel": "$x", "token": token(&claims_until(exp))});
+        let mut alice = harness.connect("alice").await;
+        let early = alice.request(json!({"id": 2, "sub_refresh": refresh(60)})).await;
         assert_eq!(early["error"]["code"], 103, "there is nothing to refresh");
-        let reply = subscribe(&mut alice, "$x", until(60)).await;
+        let reply = subscribe(&mut alice, "$x", claims_until(60)).await;
         assert_eq!(reply["subscribe"], json!({"expires": true, "ttl": 60}));
-        let reply = alice.ask(json!({"id": 3, "sub_refresh": refresh(100)})).await;
+        let reply = alice.request(json!({"id": 3, "sub_refresh": refresh(100)})).await;
         assert_eq!(reply["sub_refresh"], json!({"expires": true, "ttl": 100}));
         let push = alice.message().await["push"].take();
         assert_eq!((&push["channel"], &push["unsubscribe"]["code"]), (&json!("$x"), &json!(2501)));
-        let late = wall().as_secs() - NOW;
-        assert!((130..=131).contains(&late), "it ended after {late} s");
-        assert_eq!(rig.core.subscribers("$x"), 0);
+        let elapsed = wall_clock().as_secs() - NOW;
+        assert!((130..=131).contains(&elapsed), "it ended after {elapsed} s");
+        assert_eq!(harness.core.subscribers("$x"), 0);
         let publish = json!({"id": 4, "publish": {"channel": "$x", "data": 1}});
-        assert_eq!(alice.ask(publish).await["error"]["code"], 103);
+        assert_eq!(alice.request(publish).await["error"]["code"], 103);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_token_in_a_refresh_makes_the_client_subscribe_again() {
-    run(with_prefix(), async |rig| {
-        let until = |exp: u64| json!({"sub": "alice", "channel": "$x", "exp": exp});
-        let mut alice = rig.connect("alice").await;
-        subscribe(&mut alice, "$x", until(NOW + 60)).await;
-        let old = json!({"channel": "$x", "token": token(&until(NOW - 60))});
-        let reply = alice.ask(json!({"id": 3, "sub_refresh": old})).await;
+async fn an_expired_token_in_a_refresh_makes_the_client_resubscribe() {
+    run(with_prefix(), async |harness| {
+        let claims_until = |exp: u64| json!({"sub": "alice", "channel": "$x", "exp": exp});
+        let mut alice = harness.connect("alice").await;
+        subscribe(&mut alice, "$x", claims_until(NOW + 60)).await;
+        let old = json!({"channel": "$x", "token": token(&claims_until(NOW - 60))});
+        let reply = alice.request(json!({"id": 3, "sub_refresh": old})).await;
         assert_eq!(reply["error"]["code"], 109);
         assert_eq!(alice.message().await["push"]["unsubscribe"]["code"], 2501);
     })
@@ -233,43 +233,45 @@ async fn an_expired_token_in_a_refresh_makes_the_client_subscribe_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refreshed_token_brings_its_own_channels() {
-    run(with_prefix(), async |rig| {
+async fn a_refreshed_token_replaces_the_tokens_channels() {
+    run(with_prefix(), async |harness| {
         let claims = |channels: Value| json!({"sub": "alice", "channels": channels});
-        let (mut alice, reply) = connect(&rig, claims(json!(["chat:a", "chat:b"]))).await;
+        let (mut alice, reply) = connect(&harness, claims(json!(["chat:a", "chat:b"]))).await;
         assert!(reply["subs"]["chat:a"].is_object() && reply["subs"]["chat:b"].is_object());
         let token = |channels| token(&claims(channels));
         let next = json!({"id": 2, "refresh": {"token": token(json!(["chat:b", "chat:c"]))}});
-        assert!(alice.ask(next).await["refresh"].is_object());
-        let (left, came) = (alice.message().await, alice.message().await);
+        assert!(alice.request(next).await["refresh"].is_object());
+        let (left, joined) = (alice.message().await, alice.message().await);
         assert_eq!(left["push"]["channel"], "chat:a");
         assert_eq!(left["push"]["unsubscribe"]["code"], 2000);
-        assert_eq!(came["push"]["channel"], "chat:c");
-        assert!(came["push"]["subscribe"].is_object(), "{came}");
-        let counts = ["chat:a", "chat:b", "chat:c"].map(|channel| rig.core.subscribers(channel));
+        assert_eq!(joined["push"]["channel"], "chat:c");
+        assert!(joined["push"]["subscribe"].is_object(), "{joined}");
+        let counts =
+            ["chat:a", "chat:b", "chat:c"].map(|channel| harness.core.subscribers(channel));
         assert_eq!(counts, [0, 1, 1]);
         // The user's record names it, too, so it stays when the token no longer does.
-        rig.core.record("alice", &["chat:c"]);
-        rig.core.publish("chat:b", "1", true);
+        harness.core.set_subscriptions("alice", &["chat:c"]);
+        harness.core.publish("chat:b", "1", true);
         assert_eq!(alice.message().await["push"]["pub"]["data"], 1);
-        alice.ask(json!({"id": 3, "refresh": {"token": token(json!([]))}})).await;
+        alice.request(json!({"id": 3, "refresh": {"token": token(json!([]))}})).await;
         assert_eq!(alice.message().await["push"]["channel"], "chat:b");
-        assert_eq!(rig.core.subscribers("chat:c"), 1);
+        assert_eq!(harness.core.subscribers("chat:c"), 1);
         let unknown = json!({"id": 4, "refresh": {"token": token(json!(["none:x"]))}});
-        assert!(alice.ask(unknown).await["refresh"].is_object(), "she keeps what she has");
+        assert!(alice.request(unknown).await["refresh"].is_object(), "she keeps what she has");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refreshed_token_without_info_leaves_it() {
-    run(with_prefix(), async |rig| {
-        let (mut alice, _) = connect(&rig, json!({"sub": "alice", "info": {"name": "A"}})).await;
+async fn a_refreshed_token_without_info_keeps_the_previous_info() {
+    run(with_prefix(), async |harness| {
+        let (mut alice, _) =
+            connect(&harness, json!({"sub": "alice", "info": {"name": "A"}})).await;
         let next = json!({"id": 2, "refresh": {"token": token(&json!({"sub": "alice"}))}});
-        assert!(alice.ask(next).await["refresh"].is_object());
-        alice.ask(json!({"id": 3, "subscribe": {"channel": "chat:a"}})).await;
+        assert!(alice.request(next).await["refresh"].is_object());
+        alice.request(json!({"id": 3, "subscribe": {"channel": "chat:a"}})).await;
         let presence = json!({"id": 4, "presence": {"channel": "chat:a"}});
-        let clients = alice.ask(presence).await["presence"]["presence"].take();
+        let clients = alice.request(presence).await["presence"]["presence"].take();
         let infos = clients.as_object().expect("clients").values().map(|it| &it["conn_info"]);
         assert_eq!(infos.collect::<Vec<_>>(), [&json!({"name": "A"})]);
     })
@@ -277,82 +279,86 @@ async fn a_refreshed_token_without_info_leaves_it() {
 }
 
 /// A token that nobody signed, with the id of a key that isn't known.
-fn unknown(id: &str) -> String {
+fn token_with_unknown_key(id: &str) -> String {
     let header = URL_SAFE_NO_PAD.encode(json!({"alg": "RS256", "kid": id}).to_string());
     format!("{header}.e30.AAAA")
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_stay_while_the_keys_of_their_next_tokens_cannot_be_fetched() {
+async fn clients_stay_connected_while_the_keys_of_their_new_tokens_cannot_be_fetched() {
     let mut config = with_prefix();
     let keys = KeySet::default();
-    keys.note_failure();
-    config.tokens.fetched = Some(keys);
-    run(config, async |rig| {
-        let (mut alice, _) = connect(&rig, json!({"sub": "alice", "exp": NOW + 60})).await;
+    keys.record_failure();
+    config.tokens.jwks = Some(keys);
+    run(config, async |harness| {
+        let (mut alice, _) = connect(&harness, json!({"sub": "alice", "exp": NOW + 60})).await;
         let claims = json!({"sub": "alice", "channel": "$x", "exp": NOW + 60});
         subscribe(&mut alice, "$x", claims).await;
         // She answers pings meanwhile.
-        let quiet = timeout(Duration::from_secs(80), alice.message()).await;
-        assert!(quiet.is_err(), "{quiet:?}");
-        let next = json!({"id": 2, "refresh": {"token": unknown("new")}});
-        assert_eq!(alice.ask(next).await["error"]["code"], 100);
-        let next = json!({"channel": "$x", "token": unknown("new")});
-        assert_eq!(alice.ask(json!({"id": 3, "sub_refresh": next})).await["error"]["code"], 100);
+        let received = timeout(Duration::from_secs(80), alice.message()).await;
+        assert!(received.is_err(), "{received:?}");
+        let next = json!({"id": 2, "refresh": {"token": token_with_unknown_key("new")}});
+        assert_eq!(alice.request(next).await["error"]["code"], 100);
+        let next = json!({"channel": "$x", "token": token_with_unknown_key("new")});
+        assert_eq!(
+            alice.request(json!({"id": 3, "sub_refresh": next})).await["error"]["code"],
+            100
+        );
         // Without that, the time of both is over at 90 s.
-        let quiet = timeout(Duration::from_secs(25), alice.message()).await;
-        assert!(quiet.is_err(), "{quiet:?}");
+        let received = timeout(Duration::from_secs(25), alice.message()).await;
+        assert!(received.is_err(), "{received:?}");
         assert_eq!(alice.closed().await, 3005, "30 s after her last try");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn invented_keys_keep_nobody_in_while_the_keys_can_be_fetched() {
+async fn forged_key_ids_do_not_postpone_expiry_while_keys_can_be_fetched() {
     let mut config = with_prefix();
-    config.tokens.fetched = Some(KeySet::default());
-    run(config, async |rig| {
-        let (mut mallory, _) = connect(&rig, json!({"sub": "m", "exp": NOW + 60})).await;
+    config.tokens.jwks = Some(KeySet::default());
+    run(config, async |harness| {
+        let (mut mallory, _) = connect(&harness, json!({"sub": "m", "exp": NOW + 60})).await;
         for id in 2..=9_u32 {
-            let refresh = json!({"id": id, "refresh": {"token": unknown(&id.to_string())}});
-            assert_eq!(mallory.ask(refresh).await["error"]["code"], 100);
-            let quiet = timeout(Duration::from_secs(10), mallory.message()).await;
-            assert!(quiet.is_err(), "{quiet:?}");
+            let refresh =
+                json!({"id": id, "refresh": {"token": token_with_unknown_key(&id.to_string())}});
+            assert_eq!(mallory.request(refresh).await["error"]["code"], 100);
+            let received = timeout(Duration::from_secs(10), mallory.message()).await;
+            assert!(received.is_err(), "{received:?}");
         }
         assert_eq!(mallory.closed().await, 3005);
-        assert!(wall().as_secs() - NOW <= 91, "her time was put off");
+        assert!(wall_clock().as_secs() - NOW <= 91, "her time was put off");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_one_way_client_gets_a_channel_by_a_subscription_token() {
-    run(with_prefix(), async |rig| {
+async fn a_unidirectional_client_can_use_a_subscription_token() {
+    run(with_prefix(), async |harness| {
         let claims = json!({"sub": "alice", "channel": "$x", "data": 7});
         let token = |claims: &Value| token(claims);
         let request = json!({
             "token": token(&json!({"sub": "alice"})),
             "subs": {"$x": {"token": token(&claims)}, "$y": {"token": token(&claims)}, "$z": {}},
         });
-        let (_, mut alice) = rig.handshake_at("/connection/uni_websocket", "", "").await;
+        let (_, mut alice) = harness.handshake_at("/connection/uni_websocket", "", "").await;
         alice.send(request).await;
         let connected = alice.message().await;
         assert_eq!(connected["connect"]["subs"]["$x"]["data"], 7, "{connected}");
         let refused = [alice.message().await, alice.message().await];
-        let why = refused
+        let reason = refused
             .map(|push| push["unsubscribe"]["reason"].as_str().unwrap_or_default().to_owned());
-        assert!(why[0].contains("the token is for the channel \"$x\""), "{why:?}");
-        assert!(why[1].contains("subscription token"), "{why:?}");
-        assert_eq!(rig.core.subscribers("$x"), 1);
+        assert!(reason[0].contains("the token is for the channel \"$x\""), "{reason:?}");
+        assert!(reason[1].contains("subscription token"), "{reason:?}");
+        assert_eq!(harness.core.subscribers("$x"), 1);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_sends_tokens_without_end_must_wait() {
-    run(with_prefix(), async |rig| {
-        let mut alice = rig.connect("alice").await;
-        let burst = Bounds::DEFAULT.tokens_burst();
+async fn token_verification_is_rate_limited() {
+    run(with_prefix(), async |harness| {
+        let mut alice = harness.connect("alice").await;
+        let burst = ClientLimits::DEFAULT.tokens_burst();
         for sent in 1..=burst {
             let reply = subscribe(&mut alice, "$x", json!({"sub": "alice"})).await;
             let expected = if sent == burst { 111 } else { 109 };
@@ -363,11 +369,11 @@ async fn a_client_that_sends_tokens_without_end_must_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_page_may_have_a_token_for_each_of_its_channels() {
+async fn a_client_may_send_a_token_for_each_of_its_channels() {
     let mut many = with_prefix();
     many.bounds.channels_max = 600;
-    run(many, async |rig| {
-        let mut alice = rig.connect("alice").await;
+    run(many, async |harness| {
+        let mut alice = harness.connect("alice").await;
         for n in 1..600 {
             let claims = json!({"sub": "alice", "channel": format!("$x{n}")});
             let reply = subscribe(&mut alice, &format!("$x{n}"), claims).await;
@@ -378,23 +384,27 @@ async fn a_page_may_have_a_token_for_each_of_its_channels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_time_that_something_outlives_its_token_is_a_setting() {
+async fn the_grace_period_after_token_expiry_is_configurable() {
     let [expired, expired_subscription] = [20, 5].map(Duration::from_secs);
-    let times = Times { expired, expired_subscription, ..Times::default() };
-    run(GatewayConfig { times, ..with_prefix() }, async |rig| {
-        let mut late = rig.open("").await;
+    let times = Timeouts {
+        expiry_grace: expired,
+        subscription_expiry_grace: expired_subscription,
+        ..Timeouts::default()
+    };
+    run(GatewayConfig { timeouts: times, ..with_prefix() }, async |harness| {
+        let mut late = harness.open("").await;
         let old = token(&json!({"sub": "alice", "exp": NOW - 25}));
-        let reply = late.ask(json!({"id": 1, "connect": {"token": old}})).await;
+        let reply = late.request(json!({"id": 1, "connect": {"token": old}})).await;
         assert_eq!(reply["error"]["code"], 109, "it would be closed at once");
-        let (mut alice, _) = connect(&rig, json!({"sub": "alice", "exp": NOW + 1})).await;
+        let (mut alice, _) = connect(&harness, json!({"sub": "alice", "exp": NOW + 1})).await;
         let claims = json!({"sub": "alice", "channel": "$x", "exp": NOW + 1});
         subscribe(&mut alice, "$x", claims).await;
         assert_eq!(alice.message().await["push"]["unsubscribe"]["code"], 2501);
-        let ended = wall().as_secs() - NOW;
-        assert!((6..=7).contains(&ended), "the subscription ended after {ended} s");
+        let elapsed = wall_clock().as_secs() - NOW;
+        assert!((6..=7).contains(&elapsed), "the subscription ended after {elapsed} s");
         assert_eq!(alice.closed().await, 3005);
-        let ended = wall().as_secs() - NOW;
-        assert!((21..=22).contains(&ended), "the connection ended after {ended} s");
+        let elapsed = wall_clock().as_secs() - NOW;
+        assert!((21..=22).contains(&elapsed), "the connection ended after {elapsed} s");
     })
     .await;
 }

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::memory::Memory;
+use crate::memory::MemoryBudget;
 
-use super::form::{bytes, claim, raw_fields, read, time};
+use super::parse::{parse_claim, parse_part, parse_payload, parse_time, raw_fields};
 use super::{AHEAD_SECONDS_MAX, LEEWAY_SECONDS, Lifetime, TokenError, TokenVerifier};
 
 /// Longest id of a token in bytes. The session keeps it as long as the client is connected.
@@ -32,7 +32,7 @@ pub struct ConnectClaims {
     /// The claims by which the token is named later.
     pub credentials: Credentials,
     /// The mistake in a claim that has no effect.
-    pub unused: Option<String>,
+    pub warning: Option<String>,
 }
 
 impl ConnectClaims {
@@ -44,11 +44,11 @@ impl ConnectClaims {
     }
 
     /// The same claims, whose bytes `memory` counts as long as they are kept.
-    pub(in crate::gateway) fn kept(self, memory: &Memory) -> Self {
-        let channels = self.channels.into_iter().map(|(name, grant)| (name, grant.kept(memory)));
-        let meta = self.credentials.meta.map(|meta| memory.kept(meta));
+    pub(in crate::gateway) fn tracked(self, memory: &MemoryBudget) -> Self {
+        let channels = self.channels.into_iter().map(|(name, grant)| (name, grant.tracked(memory)));
+        let meta = self.credentials.meta.map(|meta| memory.track_client_bytes(meta));
         Self {
-            info: memory.kept(self.info),
+            info: memory.track_client_bytes(self.info),
             channels: channels.collect(),
             credentials: Credentials { meta, ..self.credentials },
             ..self
@@ -62,7 +62,7 @@ pub struct Credentials {
     /// The token's own id (`jti`).
     pub id: Option<Box<str>>,
     /// When it was made (`iat`), in seconds of the Unix epoch.
-    pub issued: Option<u64>,
+    pub issued_at: Option<u64>,
     /// JSON about the connection for the server API alone.
     pub meta: Option<Bytes>,
 }
@@ -113,12 +113,16 @@ impl Grant {
     }
 
     /// The same grant, whose bytes `memory` counts as long as they are kept.
-    pub(in crate::gateway) fn kept(self, memory: &Memory) -> Self {
-        Self { info: memory.kept(self.info), data: memory.kept(self.data), ..self }
+    pub(in crate::gateway) fn tracked(self, memory: &MemoryBudget) -> Self {
+        Self {
+            info: memory.track_client_bytes(self.info),
+            data: memory.track_client_bytes(self.data),
+            ..self
+        }
     }
 
     /// `None` if it gives nothing more than the subscription.
-    pub(in crate::gateway) fn if_any(self) -> Option<Box<Self>> {
+    pub(in crate::gateway) fn into_non_default(self) -> Option<Box<Self>> {
         (self != Self::default()).then(|| Box::new(self))
     }
 }
@@ -132,7 +136,7 @@ raw_fields! {
 
 /// The options of a subscription: in `subs` by channel, in a subscription token beside the other claims.
 #[derive(Deserialize)]
-pub(super) struct Options<'a> {
+pub(super) struct SubscriptionOptions<'a> {
     #[serde(borrow)]
     info: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -147,55 +151,55 @@ pub(super) struct Options<'a> {
 /// Options that differ from those of the channel. Others are skipped: here, they follow from these.
 #[derive(Deserialize)]
 struct Overrides {
-    presence: Option<Switch>,
-    join_leave: Option<Switch>,
-    force_recovery: Option<Switch>,
+    presence: Option<BoolValue>,
+    join_leave: Option<BoolValue>,
+    force_recovery: Option<BoolValue>,
 }
 
 #[derive(Deserialize)]
-struct Switch {
+struct BoolValue {
     #[serde(default)]
     value: bool,
 }
 
 impl RawClaims<'_> {
     /// Checks what both kinds of tokens have: times, audience and issuer.
-    pub(super) fn check(&self, verifier: &TokenVerifier, now: u64) -> Result<(), TokenError> {
-        check_end(time("exp", self.exp)?, now)?;
+    pub(super) fn validate(&self, verifier: &TokenVerifier, now: u64) -> Result<(), TokenError> {
+        check_expiry(parse_time("exp", self.exp)?, now)?;
         for (claim, value) in [("nbf", self.nbf), ("iat", self.iat)] {
-            let ahead = time(claim, value)?.unwrap_or(0).saturating_sub(now);
+            let ahead = parse_time(claim, value)?.unwrap_or(0).saturating_sub(now);
             if ahead > LEEWAY_SECONDS && (claim == "nbf" || ahead <= AHEAD_SECONDS_MAX) {
-                return Err(TokenError::Early { claim, seconds: ahead });
+                return Err(TokenError::NotYetValid { claim, seconds: ahead });
             }
         }
-        let wrong = |name: &str, expected: &str| {
+        let invalid = |name: &str, expected: &str| {
             TokenError::Claim(format!("{name} isn't {expected:?}, which token.{name} demands"))
         };
         if let Some(expected) = &verifier.audience
-            && !one_or_more(self.aud).contains(expected)
+            && !string_or_list(self.aud).contains(expected)
         {
-            return Err(wrong("audience", expected));
+            return Err(invalid("audience", expected));
         }
         match &verifier.issuer {
-            Some(expected) if one_or_more(self.iss) != [expected.as_str()] => {
-                Err(wrong("issuer", expected))
+            Some(expected) if string_or_list(self.iss) != [expected.as_str()] => {
+                Err(invalid("issuer", expected))
             }
             _ => Ok(()),
         }
     }
 
     /// The claims of a connect token.
-    pub(super) fn connect(&self, now: u64) -> Result<ConnectClaims, TokenError> {
+    pub(super) fn connect_claims(&self, now: u64) -> Result<ConnectClaims, TokenError> {
         Ok(ConnectClaims {
             user: self.user()?,
-            lifetime: Lifetime::until(self.expires(now)?),
-            info: bytes("info", self.info, self.b64info)?,
+            lifetime: Lifetime::until(self.expires_at(now)?),
+            info: parse_payload("info", self.info, self.b64info)?,
             channels: self.channels()?,
             credentials: Credentials {
-                meta: self.meta.map(RawValue::get).filter(is_kept).map(copied),
+                meta: self.meta.map(RawValue::get).filter(is_within_limit).map(copy_to_bytes),
                 ..self.credentials()?
             },
-            unused: unused(self.meta),
+            warning: meta_warning(self.meta),
         })
     }
 
@@ -206,41 +210,47 @@ impl RawClaims<'_> {
 
     /// The claims by which a token of either kind can be revoked.
     fn credentials(&self) -> Result<Credentials, TokenError> {
-        Ok(Credentials { id: self.id()?, issued: time("iat", self.iat)?, ..Credentials::default() })
+        Ok(Credentials {
+            id: self.id()?,
+            issued_at: parse_time("iat", self.iat)?,
+            ..Credentials::default()
+        })
     }
 
     /// The claims of a token for a channel. `text` is the JSON of all claims.
-    pub(super) fn subscription(
+    pub(super) fn subscription_claims(
         &self,
         channel: String,
-        text: &str,
+        json: &str,
         now: u64,
     ) -> Result<SubscriptionClaims, TokenError> {
-        let options: Options<'_> = read(text, "claims")?;
+        let options: SubscriptionOptions<'_> = parse_part(json, "claims")?;
         let credentials = Some(Box::new(self.credentials()?));
-        let lifetime = Lifetime::until(self.expires(now)?);
+        let lifetime = Lifetime::until(self.expires_at(now)?);
         let grant = Grant { lifetime, credentials, ..options.grant()? };
-        let client = claim("client", "a text", self.client)?;
+        let client = parse_claim("client", "a text", self.client)?;
         let client = client.filter(|client: &String| !client.is_empty());
         Ok(SubscriptionClaims { user: self.user()?, channel, client, grant })
     }
 
     /// The channel that the token is for. An empty one counts as none, as in Centrifugo.
-    pub(super) fn for_channel(&self) -> Result<Option<String>, TokenError> {
-        let channel: Option<String> = claim("channel", "a text", self.channel)?;
+    pub(super) fn parse_channel(&self) -> Result<Option<String>, TokenError> {
+        let channel: Option<String> = parse_claim("channel", "a text", self.channel)?;
         Ok(channel.filter(|channel| !channel.is_empty()))
     }
 
     /// The user id, of any length: the session knows the limit.
     fn user(&self) -> Result<String, TokenError> {
-        Ok(claim("sub", "a text", self.sub)?.unwrap_or_default())
+        Ok(parse_claim("sub", "a text", self.sub)?.unwrap_or_default())
     }
 
     /// `expire_at` counts in place of `exp` for what the token opens; 0 = it never ends.
-    fn expires(&self, now: u64) -> Result<Option<u64>, TokenError> {
-        let Some(at) = time("expire_at", self.expire_at)? else { return time("exp", self.exp) };
+    fn expires_at(&self, now: u64) -> Result<Option<u64>, TokenError> {
+        let Some(at) = parse_time("expire_at", self.expire_at)? else {
+            return parse_time("exp", self.exp);
+        };
         let at = Some(at).filter(|at| *at > 0);
-        check_end(at, now)?;
+        check_expiry(at, now)?;
         Ok(at)
     }
 
@@ -249,78 +259,81 @@ impl RawClaims<'_> {
         // A number is no id by the standard, but some services write one.
         let id: String = serde_json::from_str(raw).unwrap_or_else(|_| raw.to_owned());
         if id.len() > ID_BYTES_MAX {
-            let why = format!("jti has {} bytes; at most {ID_BYTES_MAX} are allowed", id.len());
-            return Err(TokenError::Claim(why));
+            let reason = format!("jti has {} bytes; at most {ID_BYTES_MAX} are allowed", id.len());
+            return Err(TokenError::Claim(reason));
         }
         Ok(Some(id.into()))
     }
 
     /// The channels of `subs`, or of `channels` if there are none, as in Centrifugo.
     fn channels(&self) -> Result<Vec<(String, Grant)>, TokenError> {
-        let with_options = subs(self.subs)?;
-        if with_options.is_empty() { names(self.channels) } else { Ok(with_options) }
+        let with_options = parse_subs(self.subs)?;
+        if with_options.is_empty() { parse_channels(self.channels) } else { Ok(with_options) }
     }
 }
 
 /// The channels of `subs`, with their options.
-pub(super) fn subs(subs: Option<&RawValue>) -> Result<Vec<(String, Grant)>, TokenError> {
+pub(super) fn parse_subs(subs: Option<&RawValue>) -> Result<Vec<(String, Grant)>, TokenError> {
     let Some(subs) = subs.map(RawValue::get) else { return Ok(Vec::new()) };
-    let subs: BTreeMap<String, Options<'_>> = serde_json::from_str(subs).map_err(|error| {
-        TokenError::Claim(format!("subs must be an object of options by channel: {error}"))
-    })?;
+    let subs: BTreeMap<String, SubscriptionOptions<'_>> =
+        serde_json::from_str(subs).map_err(|error| {
+            TokenError::Claim(format!("subs must be an object of options by channel: {error}"))
+        })?;
     let all = subs.into_iter();
     all.map(|(channel, options)| Ok((channel, options.grant()?))).collect()
 }
 
 /// The channels of `channels`, which have no options.
-pub(super) fn names(channels: Option<&RawValue>) -> Result<Vec<(String, Grant)>, TokenError> {
-    let names: Option<Vec<String>> = claim("channels", "a list of texts", channels)?;
+pub(super) fn parse_channels(
+    channels: Option<&RawValue>,
+) -> Result<Vec<(String, Grant)>, TokenError> {
+    let names: Option<Vec<String>> = parse_claim("channels", "a list of texts", channels)?;
     let names = names.unwrap_or_default().into_iter();
     Ok(names.map(|name| (name, Grant::default())).collect())
 }
 
-impl Options<'_> {
+impl SubscriptionOptions<'_> {
     pub(super) fn grant(&self) -> Result<Grant, TokenError> {
         let overrides = self.r#override.as_ref();
-        let off = |switch: fn(&Overrides) -> &Option<Switch>| {
-            overrides.and_then(|all| switch(all).as_ref()).is_some_and(|switch| !switch.value)
+        let is_disabled = |option: fn(&Overrides) -> &Option<BoolValue>| {
+            overrides.and_then(|all| option(all).as_ref()).is_some_and(|option| !option.value)
         };
         Ok(Grant {
             lifetime: Lifetime::default(),
             user: None,
-            info: bytes("info", self.info, self.b64info)?,
-            data: bytes("data", self.data, self.b64data)?,
-            hidden: off(|all| &all.presence) || off(|all| &all.join_leave),
+            info: parse_payload("info", self.info, self.b64info)?,
+            data: parse_payload("data", self.data, self.b64data)?,
+            hidden: is_disabled(|all| &all.presence) || is_disabled(|all| &all.join_leave),
             recovery: overrides.and_then(|all| Some(all.force_recovery.as_ref()?.value)),
             credentials: None,
         })
     }
 }
 
-pub(super) fn is_kept(meta: &&str) -> bool {
+pub(super) fn is_within_limit(meta: &&str) -> bool {
     meta.len() <= META_BYTES_MAX
 }
 
 /// The mistake in a `meta` that isn't kept.
-pub(super) fn unused(meta: Option<&RawValue>) -> Option<String> {
-    let bytes = meta.map(RawValue::get).filter(|meta| !is_kept(meta))?.len();
+pub(super) fn meta_warning(meta: Option<&RawValue>) -> Option<String> {
+    let bytes = meta.map(RawValue::get).filter(|meta| !is_within_limit(meta))?.len();
     Some(format!("`meta` has {bytes} bytes and is forgotten; at most {META_BYTES_MAX} are kept"))
 }
 
-pub(super) fn copied(meta: &str) -> Bytes {
+pub(super) fn copy_to_bytes(meta: &str) -> Bytes {
     Bytes::copy_from_slice(meta.as_bytes())
 }
 
 /// A token, and what it opens, counts a little longer than it says.
-fn check_end(end: Option<u64>, now: u64) -> Result<(), TokenError> {
-    match end.and_then(|end| now.checked_sub(end)) {
+fn check_expiry(expires_at: Option<u64>, now: u64) -> Result<(), TokenError> {
+    match expires_at.and_then(|expires_at| now.checked_sub(expires_at)) {
         Some(ago) if ago >= LEEWAY_SECONDS => Err(TokenError::Expired(ago)),
         _ => Ok(()),
     }
 }
 
 /// A claim that is a text or a list of texts.
-fn one_or_more(value: Option<&RawValue>) -> Vec<String> {
+fn string_or_list(value: Option<&RawValue>) -> Vec<String> {
     let Some(value) = value.map(RawValue::get) else { return Vec::new() };
     let one = serde_json::from_str(value).map(|one: String| vec![one]);
     one.or_else(|_| serde_json::from_str(value)).unwrap_or_default()

@@ -8,7 +8,7 @@ use p521::pkcs8::der::{Decode as _, Reader as _};
 use p521::pkcs8::{Document, SubjectPublicKeyInfoRef};
 use thiserror::Error;
 
-use super::form::from_base64;
+use super::parse::from_base64;
 use crate::config::token_key::{Algorithm, TokenPurpose};
 
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
@@ -28,7 +28,7 @@ const RSA_BITS_MAX: usize = 4096;
 pub enum KeyError {
     /// RFC 7518, section 3.2, asks for a secret as long as the hash.
     #[error("{algorithm} needs a secret of at least {needed} bytes, and this one has {bytes}")]
-    Short {
+    SecretTooShort {
         /// The algorithm.
         algorithm: &'static str,
         /// Least number of bytes.
@@ -38,16 +38,16 @@ pub enum KeyError {
     },
     /// It isn't a public key in the right form.
     #[error("it isn't a public key in PEM, which begins with -----BEGIN PUBLIC KEY-----")]
-    Form,
+    Malformed,
     /// It is the half that signs.
     #[error("it is a private key: a node needs only the public one")]
     Private,
     /// The key is for other algorithms.
     #[error("it is no key for {0}")]
-    Kind(&'static str),
+    WrongAlgorithm(&'static str),
     /// The RSA key is too small or too large.
     #[error("an RSA key must have {RSA_BITS_MIN} to {RSA_BITS_MAX} bits, and this one has {0}")]
-    Size(usize),
+    RsaSize(usize),
 }
 
 /// A key.
@@ -58,12 +58,12 @@ pub struct Key {
     pub(super) algorithm: Algorithm,
     /// The only kind of tokens that it may sign; `None` = both.
     pub(super) purpose: Option<TokenPurpose>,
-    half: PublicHalf,
+    material: KeyMaterial,
 }
 
 /// The half of a key that verifies.
 #[derive(Clone)]
-enum PublicHalf {
+enum KeyMaterial {
     Jwt(Jwt, DecodingKey),
     /// The crate for tokens doesn't have this curve.
     P521(VerifyingKey),
@@ -78,44 +78,44 @@ impl std::fmt::Debug for Key {
 impl Key {
     /// A secret for HS256, of any length.
     pub fn hs256(secret: &[u8]) -> Self {
-        let half = PublicHalf::Jwt(Jwt::HS256, DecodingKey::from_secret(secret));
-        Self { id: None, algorithm: Algorithm::Hs256, purpose: None, half }
+        let material = KeyMaterial::Jwt(Jwt::HS256, DecodingKey::from_secret(secret));
+        Self { id: None, algorithm: Algorithm::Hs256, purpose: None, material }
     }
 
     /// A key as a configuration has it: text for HS256 and its like, else PEM.
-    pub fn read(id: Option<&str>, algorithm: Algorithm, text: &str) -> Result<Self, KeyError> {
-        let half = match secret_bytes(algorithm) {
+    pub fn parse(id: Option<&str>, algorithm: Algorithm, text: &str) -> Result<Self, KeyError> {
+        let material = match secret_bytes_min(algorithm) {
             Some(needed) if text.len() < needed => {
                 let (algorithm, bytes) = (algorithm.name(), text.len());
-                return Err(KeyError::Short { algorithm, needed, bytes });
+                return Err(KeyError::SecretTooShort { algorithm, needed, bytes });
             }
-            Some(_) => half(algorithm, Public::Secret(text.as_bytes()))?,
+            Some(_) => build_material(algorithm, KeyComponents::Secret(text.as_bytes()))?,
             None => from_pem(algorithm, text)?,
         };
-        Ok(Self { id: id.map(str::to_owned), algorithm, purpose: None, half })
+        Ok(Self { id: id.map(str::to_owned), algorithm, purpose: None, material })
     }
 
     /// The same key for one kind of tokens.
-    pub fn only_for(self, purpose: Option<TokenPurpose>) -> Self {
+    pub fn with_purpose(self, purpose: Option<TokenPurpose>) -> Self {
         Self { purpose, ..self }
     }
 
     /// A public key of a JWKS.
-    pub(super) fn public(
+    pub(super) fn from_components(
         id: Option<String>,
         algorithm: Algorithm,
-        public: Public<'_>,
+        components: KeyComponents<'_>,
     ) -> Result<Self, KeyError> {
-        Ok(Self { id, algorithm, purpose: None, half: half(algorithm, public)? })
+        Ok(Self { id, algorithm, purpose: None, material: build_material(algorithm, components)? })
     }
 
     /// Whether the key made a signature, given in base64url, of a message.
-    pub(super) fn has_signed(&self, message: &str, signature: &str) -> bool {
-        match &self.half {
-            PublicHalf::Jwt(algorithm, key) => {
+    pub(super) fn verify(&self, message: &str, signature: &str) -> bool {
+        match &self.material {
+            KeyMaterial::Jwt(algorithm, key) => {
                 crypto::verify(signature, message.as_bytes(), key, *algorithm).unwrap_or(false)
             }
-            PublicHalf::P521(key) => from_base64(signature)
+            KeyMaterial::P521(key) => from_base64(signature)
                 .and_then(|bytes| Signature::from_slice(&bytes).ok())
                 .is_some_and(|signature| key.verify(message.as_bytes(), &signature).is_ok()),
         }
@@ -123,7 +123,7 @@ impl Key {
 }
 
 /// The numbers of a public key.
-pub(super) enum Public<'a> {
+pub(super) enum KeyComponents<'a> {
     Secret(&'a [u8]),
     Rsa {
         n: &'a [u8],
@@ -135,7 +135,7 @@ pub(super) enum Public<'a> {
 }
 
 /// Least bytes of a secret; `None` if the algorithm has public keys.
-fn secret_bytes(algorithm: Algorithm) -> Option<usize> {
+fn secret_bytes_min(algorithm: Algorithm) -> Option<usize> {
     match algorithm {
         Algorithm::Hs256 => Some(32),
         Algorithm::Hs384 => Some(48),
@@ -145,63 +145,69 @@ fn secret_bytes(algorithm: Algorithm) -> Option<usize> {
 }
 
 /// Makes the half that verifies. It refuses a key that would only fail later, with each token.
-fn half(algorithm: Algorithm, public: Public<'_>) -> Result<PublicHalf, KeyError> {
-    let wrong = KeyError::Kind(algorithm.name());
-    let key = match public {
-        Public::Secret(secret) => DecodingKey::from_secret(secret),
-        Public::Rsa { n, e } => {
+fn build_material(
+    algorithm: Algorithm,
+    components: KeyComponents<'_>,
+) -> Result<KeyMaterial, KeyError> {
+    let invalid = KeyError::WrongAlgorithm(algorithm.name());
+    let key = match components {
+        KeyComponents::Secret(secret) => DecodingKey::from_secret(secret),
+        KeyComponents::Rsa { n, e } => {
             check_size(n)?;
             DecodingKey::from_rsa_raw_components(n, e)
         }
-        Public::Point(point) if algorithm == Algorithm::Es512 => {
-            return VerifyingKey::from_sec1_bytes(point).map(PublicHalf::P521).map_err(|_| wrong);
+        KeyComponents::Point(point) if algorithm == Algorithm::Es512 => {
+            return VerifyingKey::from_sec1_bytes(point)
+                .map(KeyMaterial::P521)
+                .map_err(|_| invalid);
         }
-        Public::Point(point) => DecodingKey::from_ec_der(point),
-        Public::Ed25519(bytes) if bytes.len() == 32 => DecodingKey::from_ed_der(bytes),
-        Public::Ed25519(_) => return Err(wrong),
+        KeyComponents::Point(point) => DecodingKey::from_ec_der(point),
+        KeyComponents::Ed25519(bytes) if bytes.len() == 32 => DecodingKey::from_ed_der(bytes),
+        KeyComponents::Ed25519(_) => return Err(invalid),
     };
-    let jwt: Jwt = algorithm.name().parse().map_err(|_| wrong.clone())?;
+    let jwt: Jwt = algorithm.name().parse().map_err(|_| invalid.clone())?;
     // A verifier is made from the key at each use. If that fails, the key is of another family or curve.
     match crypto::verify("", b"", &key, jwt) {
-        Ok(_) => Ok(PublicHalf::Jwt(jwt, key)),
-        Err(_) => Err(wrong),
+        Ok(_) => Ok(KeyMaterial::Jwt(jwt, key)),
+        Err(_) => Err(invalid),
     }
 }
 
-fn from_pem(algorithm: Algorithm, text: &str) -> Result<PublicHalf, KeyError> {
-    let (label, document) = Document::from_pem(text).map_err(|_| KeyError::Form)?;
+fn from_pem(algorithm: Algorithm, text: &str) -> Result<KeyMaterial, KeyError> {
+    let (label, document) = Document::from_pem(text).map_err(|_| KeyError::Malformed)?;
     match label {
         "PUBLIC KEY" => {}
         "RSA PUBLIC KEY" => return from_pkcs1(algorithm, document.as_bytes()),
         label if label.contains("PRIVATE") => return Err(KeyError::Private),
-        _ => return Err(KeyError::Form),
+        _ => return Err(KeyError::Malformed),
     }
-    let info: SubjectPublicKeyInfoRef<'_> = document.decode_msg().map_err(|_| KeyError::Form)?;
+    let info: SubjectPublicKeyInfoRef<'_> =
+        document.decode_msg().map_err(|_| KeyError::Malformed)?;
     let bytes = info.subject_public_key.raw_bytes();
-    let kind = info.algorithm.oids().map_err(|_| KeyError::Form);
+    let oids = info.algorithm.oids().map_err(|_| KeyError::Malformed);
     let curve = match algorithm {
         Algorithm::Es256 => Some(P256),
         Algorithm::Es384 => Some(P384),
         Algorithm::Es512 => Some(P521),
         _ => None,
     };
-    match kind {
+    match oids {
         Ok((RSA, _)) => from_pkcs1(algorithm, bytes),
-        Ok((ED25519, _)) => half(algorithm, Public::Ed25519(bytes)),
-        Ok((ELLIPTIC, given)) if curve.is_some() && given == curve => {
-            half(algorithm, Public::Point(bytes))
+        Ok((ED25519, _)) => build_material(algorithm, KeyComponents::Ed25519(bytes)),
+        Ok((ELLIPTIC, key_curve)) if curve.is_some() && key_curve == curve => {
+            build_material(algorithm, KeyComponents::Point(bytes))
         }
-        _ => Err(KeyError::Kind(algorithm.name())),
+        _ => Err(KeyError::WrongAlgorithm(algorithm.name())),
     }
 }
 
-fn from_pkcs1(algorithm: Algorithm, der: &[u8]) -> Result<PublicHalf, KeyError> {
-    let (n, e) = rsa_numbers(der).ok_or(KeyError::Form)?;
-    half(algorithm, Public::Rsa { n, e })
+fn from_pkcs1(algorithm: Algorithm, der: &[u8]) -> Result<KeyMaterial, KeyError> {
+    let (n, e) = rsa_components(der).ok_or(KeyError::Malformed)?;
+    build_material(algorithm, KeyComponents::Rsa { n, e })
 }
 
 /// Modulus and exponent of a public key in PKCS#1.
-fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
+fn rsa_components(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let sequence = AnyRef::from_der(der).ok()?;
     let numbers = sequence.sequence(|numbers| {
         let (n, e): (UintRef<'_>, UintRef<'_>) = (numbers.decode()?, numbers.decode()?);
@@ -212,10 +218,10 @@ fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
 
 fn check_size(modulus: &[u8]) -> Result<(), KeyError> {
     let zeros = modulus.iter().take_while(|byte| **byte == 0).count();
-    let first = modulus.get(zeros).map_or(0, |byte| byte.leading_zeros() as usize);
-    let bits = (modulus.len() - zeros) * 8 - first;
+    let leading_zero_bits = modulus.get(zeros).map_or(0, |byte| byte.leading_zeros() as usize);
+    let bits = (modulus.len() - zeros) * 8 - leading_zero_bits;
     match bits {
         RSA_BITS_MIN..=RSA_BITS_MAX => Ok(()),
-        _ => Err(KeyError::Size(bits)),
+        _ => Err(KeyError::RsaSize(bits)),
     }
 }

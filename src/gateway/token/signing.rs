@@ -19,10 +19,10 @@ pub enum SigningError {
     #[error(
         "it isn't a private key in PEM, which begins with -----BEGIN PRIVATE KEY-----; `openssl pkcs8 -topk8 -nocrypt` makes one of other forms"
     )]
-    Form,
+    Malformed,
     /// The key is for other algorithms.
     #[error("it is no private key for {0}")]
-    Kind(&'static str),
+    WrongAlgorithm(&'static str),
     /// The claims can't be written.
     #[error("the claims can't be written as JSON: {0}")]
     Claims(String),
@@ -31,36 +31,37 @@ pub enum SigningError {
 /// A key that signs tokens by one algorithm.
 pub struct SigningKey {
     algorithm: Algorithm,
-    half: PrivateHalf,
+    material: KeyMaterial,
 }
 
-enum PrivateHalf {
+enum KeyMaterial {
     Jwt(Jwt, EncodingKey),
     P521(Box<P521Key>),
 }
 
 impl SigningKey {
     /// Reads a secret for HS256 and its like, else a private key in PEM.
-    pub fn read(algorithm: Algorithm, text: &str) -> Result<Self, SigningError> {
-        let wrong = || SigningError::Kind(algorithm.name());
-        let half = match algorithm {
+    pub fn parse(algorithm: Algorithm, text: &str) -> Result<Self, SigningError> {
+        let invalid = || SigningError::WrongAlgorithm(algorithm.name());
+        let material = match algorithm {
             Algorithm::Es512 => {
-                let (label, _) = SecretDocument::from_pem(text).map_err(|_| SigningError::Form)?;
+                let (label, _) =
+                    SecretDocument::from_pem(text).map_err(|_| SigningError::Malformed)?;
                 if label != "PRIVATE KEY" {
-                    return Err(SigningError::Form);
+                    return Err(SigningError::Malformed);
                 }
-                let key = SecretKey::from_pkcs8_pem(text).map_err(|_| wrong())?;
-                let key = P521Key::from_slice(&key.to_bytes()).map_err(|_| wrong())?;
-                PrivateHalf::P521(Box::new(key))
+                let key = SecretKey::from_pkcs8_pem(text).map_err(|_| invalid())?;
+                let key = P521Key::from_slice(&key.to_bytes()).map_err(|_| invalid())?;
+                KeyMaterial::P521(Box::new(key))
             }
             _ => {
-                let jwt = algorithm.name().parse().map_err(|_| wrong())?;
-                PrivateHalf::Jwt(jwt, encoding_key(algorithm, text)?)
+                let jwt = algorithm.name().parse().map_err(|_| invalid())?;
+                KeyMaterial::Jwt(jwt, encoding_key(algorithm, text)?)
             }
         };
-        let key = Self { algorithm, half };
+        let key = Self { algorithm, material };
         // Some keys only show when they are used that they are of another kind.
-        key.signature(b"").ok_or_else(wrong)?;
+        key.signature(b"").ok_or_else(invalid)?;
         Ok(key)
     }
 
@@ -75,15 +76,15 @@ impl SigningKey {
         let encode = |part: &[u8]| URL_SAFE_NO_PAD.encode(part);
         let message = format!("{}.{}", encode(header.to_string().as_bytes()), encode(&claims));
         let signature = self.signature(message.as_bytes());
-        let signature = signature.ok_or(SigningError::Kind(self.algorithm.name()))?;
+        let signature = signature.ok_or(SigningError::WrongAlgorithm(self.algorithm.name()))?;
         Ok(format!("{message}.{signature}"))
     }
 
     /// The signature of a message, in base64url.
     fn signature(&self, message: &[u8]) -> Option<String> {
-        match &self.half {
-            PrivateHalf::Jwt(algorithm, key) => crypto::sign(message, key, *algorithm).ok(),
-            PrivateHalf::P521(key) => {
+        match &self.material {
+            KeyMaterial::Jwt(algorithm, key) => crypto::sign(message, key, *algorithm).ok(),
+            KeyMaterial::P521(key) => {
                 let signature: Signature = key.try_sign(message).ok()?;
                 Some(URL_SAFE_NO_PAD.encode(signature.to_bytes()))
             }
@@ -92,19 +93,19 @@ impl SigningKey {
 }
 
 fn encoding_key(algorithm: Algorithm, text: &str) -> Result<EncodingKey, SigningError> {
-    if algorithm.has_secret() {
+    if algorithm.is_symmetric() {
         return Ok(EncodingKey::from_secret(text.as_bytes()));
     }
-    let (label, document) = SecretDocument::from_pem(text).map_err(|_| SigningError::Form)?;
+    let (label, document) = SecretDocument::from_pem(text).map_err(|_| SigningError::Malformed)?;
     let der = document.as_bytes();
     match (label, algorithm.name()) {
         ("RSA PRIVATE KEY", _) => Ok(EncodingKey::from_rsa_der(der)),
         ("PRIVATE KEY", "EdDSA") => Ok(EncodingKey::from_ed_der(der)),
         ("PRIVATE KEY", "ES256" | "ES384") => Ok(EncodingKey::from_ec_der(der)),
         ("PRIVATE KEY", _) => {
-            let info = PrivateKeyInfo::try_from(der).map_err(|_| SigningError::Form)?;
+            let info = PrivateKeyInfo::try_from(der).map_err(|_| SigningError::Malformed)?;
             Ok(EncodingKey::from_rsa_der(info.private_key))
         }
-        _ => Err(SigningError::Form),
+        _ => Err(SigningError::Malformed),
     }
 }

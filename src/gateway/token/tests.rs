@@ -6,10 +6,10 @@ use bytes::Bytes;
 use jsonwebtoken::{Algorithm as Jwt, EncodingKey, crypto};
 use serde_json::{Value, json};
 
-use super::key_set::FRESH;
+use super::jwks::FRESH_FOR;
 use super::*;
 
-mod published;
+mod jwks;
 
 /// A private and a public key of each family.
 const RSA: (&str, &str) = (include_str!("tests/keys/rsa.pem"), include_str!("tests/keys/rsa.pub"));
@@ -26,32 +26,32 @@ const RSA_1024: &str = include_str!("tests/keys/rsa1024.pub");
 const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
 /// Both halves of a key for an algorithm.
-fn halves(algorithm: Algorithm) -> (&'static str, &'static str) {
+fn key_pair(algorithm: Algorithm) -> (&'static str, &'static str) {
     match algorithm.name() {
         "ES256" => P256,
         "ES384" => P384,
         "ES512" => P521,
         "EdDSA" => ED25519,
-        _ if algorithm.has_secret() => (SECRET, SECRET),
+        _ if algorithm.is_symmetric() => (SECRET, SECRET),
         _ => RSA,
     }
 }
 
 fn sign(algorithm: Algorithm, id: Option<&str>, claims: &Value) -> String {
-    let key = SigningKey::read(algorithm, halves(algorithm).0).expect("a private key");
+    let key = SigningKey::parse(algorithm, key_pair(algorithm).0).expect("a private key");
     key.sign(id, claims).expect("a plain object")
 }
 
 fn key(algorithm: Algorithm, id: Option<&str>) -> Key {
-    Key::read(id, algorithm, halves(algorithm).1).expect("a public key")
+    Key::parse(id, algorithm, key_pair(algorithm).1).expect("a public key")
 }
 
 fn hs256(claims: &Value) -> String {
-    SigningKey::read(Algorithm::Hs256, "k").expect("a secret").sign(None, claims).expect("JSON")
+    SigningKey::parse(Algorithm::Hs256, "k").expect("a secret").sign(None, claims).expect("JSON")
 }
 
 /// A token with claims as they stand here.
-fn sign_text(claims: &str) -> String {
+fn sign_raw(claims: &str) -> String {
     sign_with(r#"{"alg":"HS256"}"#, claims)
 }
 
@@ -68,15 +68,15 @@ fn verifier() -> TokenVerifier {
 }
 
 #[test]
-fn every_algorithm_is_verified_with_its_own_key_alone() {
+fn every_algorithm_is_verified_only_with_its_own_key() {
     for algorithm in Algorithm::ALL.iter().copied() {
         let token = sign(algorithm, None, &json!({"sub": "u"}));
         for other in Algorithm::ALL.iter().copied() {
             let verifier = TokenVerifier { keys: vec![key(other, None)], ..Default::default() };
-            let read = verifier.verify(&token, 0);
+            let result = verifier.verify(&token, 0);
             match algorithm == other {
-                true => assert_eq!(read.expect("its own key").user, "u"),
-                false => assert_eq!(read.expect_err("others").cause(), Cause::TokenAlgorithm),
+                true => assert_eq!(result.expect("its own key").user, "u"),
+                false => assert_eq!(result.expect_err("others").cause(), Cause::TokenAlgorithm),
             }
         }
         let (message, _) = token.rsplit_once('.').expect("a signature");
@@ -86,14 +86,14 @@ fn every_algorithm_is_verified_with_its_own_key_alone() {
             .expect("a signature");
         let verifier = TokenVerifier { keys: vec![key(algorithm, None)], ..Default::default() };
         let error = verifier.verify(&format!("{message}.{signature}"), 0).expect_err("another's");
-        assert_eq!(error, TokenError::Key(algorithm.name().to_owned()));
+        assert_eq!(error, TokenError::InvalidSignature(algorithm.name().to_owned()));
     }
 }
 
 #[test]
-fn a_public_key_is_no_secret() {
+fn a_public_key_is_not_accepted_as_an_hmac_secret() {
     // The header names HS256, and the "secret" is the text that everybody can read.
-    let forged = SigningKey::read(Algorithm::Hs256, RSA.1).expect("any text");
+    let forged = SigningKey::parse(Algorithm::Hs256, RSA.1).expect("any text");
     let forged = forged.sign(None, &json!({"sub": "u"})).expect("JSON");
     let keys = vec![key(Algorithm::Rs256, None)];
     let verifier = TokenVerifier { keys, ..Default::default() };
@@ -101,7 +101,7 @@ fn a_public_key_is_no_secret() {
 }
 
 #[test]
-fn old_and_new_keys_count_together_and_ids_choose_between_them() {
+fn old_and_new_keys_are_both_valid_and_kid_selects_between_them() {
     let keys = vec![Key::hs256(b"old"), Key::hs256(b"k"), key(Algorithm::Es256, Some("a"))];
     let verifier = TokenVerifier { keys, ..Default::default() };
     assert!(verifier.verify(&hs256(&json!({})), 0).is_ok());
@@ -111,9 +111,10 @@ fn old_and_new_keys_count_together_and_ids_choose_between_them() {
 }
 
 #[test]
-fn a_key_can_be_for_subscription_tokens_alone() {
-    let only = |key: Key| key.only_for(Some(TokenPurpose::Subscribe));
-    let mut verifier = TokenVerifier { keys: vec![only(Key::hs256(b"k"))], ..Default::default() };
+fn a_key_can_be_restricted_to_subscription_tokens() {
+    let subscribe_only = |key: Key| key.with_purpose(Some(TokenPurpose::Subscribe));
+    let mut verifier =
+        TokenVerifier { keys: vec![subscribe_only(Key::hs256(b"k"))], ..Default::default() };
     assert!(verifier.verify_subscription(&hs256(&json!({"channel": "a"})), 0).is_ok());
     let error = verifier.verify(&hs256(&json!({"sub": "u"})), 0).expect_err("a connect token");
     assert!(error.to_string().ends_with("is for subscription tokens"), "{error}");
@@ -123,7 +124,7 @@ fn a_key_can_be_for_subscription_tokens_alone() {
 
 #[test]
 fn a_key_that_cannot_verify_is_refused_with_the_reason() {
-    for (algorithm, text, why) in [
+    for (algorithm, text, reason) in [
         (Algorithm::Hs384, &SECRET[..47], "HS384 needs a secret of at least 48 bytes"),
         (Algorithm::Rs256, "-----BEGIN", "isn't a public key in PEM"),
         (Algorithm::Rs256, RSA.0, "it is a private key"),
@@ -133,34 +134,34 @@ fn a_key_that_cannot_verify_is_refused_with_the_reason() {
         (Algorithm::Es512, ED25519.1, "no key for ES512"),
         (Algorithm::EdDsa, RSA.1, "no key for EdDSA"),
     ] {
-        let error = Key::read(None, algorithm, text).expect_err(why).to_string();
-        assert!(error.contains(why), "{error}");
+        let error = Key::parse(None, algorithm, text).expect_err(reason).to_string();
+        assert!(error.contains(reason), "{error}");
     }
-    assert!(SigningKey::read(Algorithm::Es384, P256.0).is_err());
-    assert!(SigningKey::read(Algorithm::Rs256, RSA.1).is_err());
+    assert!(SigningKey::parse(Algorithm::Es384, P256.0).is_err());
+    assert!(SigningKey::parse(Algorithm::Rs256, RSA.1).is_err());
 }
 
 #[test]
-fn claims_are_read() {
+fn claims_are_parsed() {
     let token = hs256(&json!({
         "sub": "u", "exp": 1000, "info": {"n": 1}, "channels": ["a"], "aud": "x", "jti": "t1",
         "iat": 900, "meta": {"any": "thing"},
     }));
     let claims = verifier().verify(&token, 990).expect("valid");
     assert_eq!(claims.user, "u");
-    assert_eq!(claims.lifetime.expires, Some(1000));
+    assert_eq!(claims.lifetime.expires_at, Some(1000));
     assert_eq!(claims.info, "{\"n\":1}");
     assert_eq!(claims.channels, [("a".to_owned(), Grant::default())]);
     let meta = Some(r#"{"any":"thing"}"#.into());
-    let credentials = Credentials { id: Some("t1".into()), issued: Some(900), meta };
+    let credentials = Credentials { id: Some("t1".into()), issued_at: Some(900), meta };
     assert_eq!(claims.credentials, credentials);
 }
 
 #[test]
-fn subs_have_options_and_count_in_place_of_channels() {
+fn subs_have_options_and_take_precedence_over_channels() {
     let data = STANDARD.encode("{\"d\":1}");
-    let off = json!({"presence": {"value": false}, "force_recovery": {}});
-    let subs = json!({"a": {"info": 1, "b64data": data, "override": off}, "b": {}});
+    let overrides = json!({"presence": {"value": false}, "force_recovery": {}});
+    let subs = json!({"a": {"info": 1, "b64data": data, "override": overrides}, "b": {}});
     let token = hs256(&json!({"subs": subs, "channels": ["c"], "b64info": STANDARD.encode("[2]")}));
     let claims = verifier().verify(&token, 0).expect("valid");
     assert_eq!(claims.info, "[2]");
@@ -173,13 +174,13 @@ fn subs_have_options_and_count_in_place_of_channels() {
 #[test]
 fn payloads_in_base64_may_be_any_bytes() {
     let bytes = STANDARD.encode([0, 1, 2]);
-    let carried = Bytes::from(format!("\t\"{bytes}\""));
+    let internal_form = Bytes::from(format!("\t\"{bytes}\""));
     let token = hs256(&json!({"b64info": bytes, "subs": {"a": {"b64data": bytes}}}));
     let claims = verifier().verify(&token, 0).expect("valid");
-    assert_eq!((&claims.info, &claims.channels[0].1.data), (&carried, &carried));
+    assert_eq!((&claims.info, &claims.channels[0].1.data), (&internal_form, &internal_form));
     let token = hs256(&json!({"channel": "a", "b64info": bytes, "b64data": bytes}));
     let grant = verifier().verify_subscription(&token, 0).expect("valid").grant;
-    assert_eq!((&grant.info, &grant.data), (&carried, &carried));
+    assert_eq!((&grant.info, &grant.data), (&internal_form, &internal_form));
 }
 
 #[test]
@@ -201,32 +202,32 @@ fn a_token_is_for_connecting_or_for_one_channel() {
 }
 
 #[test]
-fn expire_at_says_when_the_connection_ends() {
-    let ends =
-        |claims: Value| verifier().verify(&hs256(&claims), 1000).map(|it| it.lifetime.expires);
-    assert_eq!(ends(json!({"exp": 1010, "expire_at": 5000})), Ok(Some(5000)));
-    assert_eq!(ends(json!({"exp": 1010, "expire_at": 0})), Ok(None));
-    assert_eq!(ends(json!({"expire_at": 900})), Err(TokenError::Expired(100)));
-    assert_eq!(ends(json!({"exp": 900, "expire_at": 5000})), Err(TokenError::Expired(100)));
+fn expire_at_sets_the_expiry_of_the_connection() {
+    let expiry =
+        |claims: Value| verifier().verify(&hs256(&claims), 1000).map(|it| it.lifetime.expires_at);
+    assert_eq!(expiry(json!({"exp": 1010, "expire_at": 5000})), Ok(Some(5000)));
+    assert_eq!(expiry(json!({"exp": 1010, "expire_at": 0})), Ok(None));
+    assert_eq!(expiry(json!({"expire_at": 900})), Err(TokenError::Expired(100)));
+    assert_eq!(expiry(json!({"exp": 900, "expire_at": 5000})), Err(TokenError::Expired(100)));
 }
 
 #[test]
-fn audience_and_issuer_are_checked_if_they_matter() {
+fn audience_and_issuer_are_checked_if_configured() {
     let strict = TokenVerifier {
         audience: Some("orbweb".to_owned()),
         issuer: Some("login".to_owned()),
         ..verifier()
     };
-    let read = |claims: Value| strict.verify(&hs256(&claims), 0).map_err(|it| it.to_string());
-    assert!(read(json!({"aud": "orbweb", "iss": "login"})).is_ok());
-    assert!(read(json!({"aud": ["x", "orbweb"], "iss": "login"})).is_ok());
+    let verify = |claims: Value| strict.verify(&hs256(&claims), 0).map_err(|it| it.to_string());
+    assert!(verify(json!({"aud": "orbweb", "iss": "login"})).is_ok());
+    assert!(verify(json!({"aud": ["x", "orbweb"], "iss": "login"})).is_ok());
     for (claims, key) in [
         (json!({"iss": "login"}), "audience"),
         (json!({"aud": "orbweb2", "iss": "login"}), "audience"),
         (json!({"aud": "orbweb"}), "issuer"),
         (json!({"aud": "orbweb", "iss": "other"}), "issuer"),
     ] {
-        assert!(read(claims).expect_err(key).contains(&format!("which token.{key} demands")));
+        assert!(verify(claims).expect_err(key).contains(&format!("which token.{key} demands")));
     }
 }
 
@@ -240,7 +241,7 @@ fn times_may_have_fractions_and_claims_may_be_null() {
         Ok(ConnectClaims { lifetime, ..ConnectClaims::default() })
     );
     assert_eq!(verifier().verify(&token, 1030), Err(TokenError::Expired(30)));
-    let early = TokenError::Early { claim: "nbf", seconds: 100 };
+    let early = TokenError::NotYetValid { claim: "nbf", seconds: 100 };
     assert_eq!(verifier().verify(&token, 800), Err(early));
 }
 
@@ -252,7 +253,7 @@ fn expiry_has_a_leeway() {
 }
 
 #[test]
-fn a_token_of_a_clock_that_is_ahead_is_a_matter_of_time() {
+fn a_token_from_the_future_is_refused_as_a_time_error() {
     for claim in ["nbf", "iat"] {
         let token = |time: u64| hs256(&json!({"sub": "u", claim: time}));
         assert!(verifier().verify(&token(1030), 1000).is_ok());
@@ -267,14 +268,14 @@ fn a_token_of_a_clock_that_is_ahead_is_a_matter_of_time() {
 fn info_is_passed_on_byte_for_byte() {
     for info in ["18446744073709551616", "{\"name\": \"a\\ud83e\", \"n\":1.0}", "\"\\u00e9\"", "[]"]
     {
-        let token = sign_text(&format!("{{\"sub\":\"u\",\"info\":{info}}}"));
+        let token = sign_raw(&format!("{{\"sub\":\"u\",\"info\":{info}}}"));
         let claims = verifier().verify(&token, 0).expect("valid");
         assert_eq!(claims.info, info);
     }
 }
 
 #[test]
-fn a_refused_algorithm_is_told_each_expected_one_once() {
+fn an_algorithm_error_lists_each_expected_algorithm_once() {
     let algorithms = [Algorithm::Hs256, Algorithm::Hs384, Algorithm::Hs256];
     let keys = algorithms.map(|algorithm| key(algorithm, None)).into();
     let verifier = TokenVerifier { keys, ..TokenVerifier::default() };
@@ -284,11 +285,11 @@ fn a_refused_algorithm_is_told_each_expected_one_once() {
 }
 
 #[test]
-fn each_refusal_says_why() {
+fn each_refusal_has_a_cause_and_a_reason() {
     let nested = format!("{{\"info\":{}{}}}", "[".repeat(1000), "]".repeat(1000));
     let unsigned = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJzdWIiOiJ1In0.";
     let deep = json!({"b64info": STANDARD.encode("[".repeat(201) + &"]".repeat(201))});
-    for (token, cause, why) in [
+    for (token, cause, reason) in [
         (sign(Algorithm::Hs256, None, &json!({})), Cause::TokenSecret, "another secret"),
         (sign(Algorithm::Hs384, None, &json!({})), Cause::TokenAlgorithm, "HS384; HS256"),
         (unsigned.to_owned(), Cause::TokenAlgorithm, "with none"),
@@ -299,9 +300,9 @@ fn each_refusal_says_why() {
         (hs256(&json!({"b64info": "?"})), Cause::TokenClaim, "b64info isn't base64"),
         (hs256(&deep), Cause::TokenClaim, "info: lists and objects are nested"),
         (hs256(&json!({"jti": "t".repeat(256)})), Cause::TokenClaim, "jti has 256 bytes"),
-        (sign_text(r#"{"sub":"\ud83e"}"#), Cause::TokenClaim, "sub must be a text"),
-        (sign_text(&nested), Cause::TokenClaim, "info: lists and objects are nested"),
-        (sign_text(r#"{"sub":"u","info":NaN}"#), Cause::TokenForm, "info: NaN isn't JSON"),
+        (sign_raw(r#"{"sub":"\ud83e"}"#), Cause::TokenClaim, "sub must be a text"),
+        (sign_raw(&nested), Cause::TokenClaim, "info: lists and objects are nested"),
+        (sign_raw(r#"{"sub":"u","info":NaN}"#), Cause::TokenForm, "info: NaN isn't JSON"),
         (
             sign_with(r#"{"alg":"HS256","crit":["b64"],"b64":false}"#, "{}"),
             Cause::TokenForm,
@@ -312,24 +313,24 @@ fn each_refusal_says_why() {
         ("..".to_owned(), Cause::TokenForm, "its header: it ends too early"),
         (String::new(), Cause::TokenForm, "three parts"),
     ] {
-        let error = verifier().verify(&token, 1000).expect_err(why);
+        let error = verifier().verify(&token, 1000).expect_err(reason);
         assert_eq!(error.cause(), cause, "{error}");
-        assert!(error.to_string().contains(why), "{error}");
-        assert!(error.is_curable(), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
+        assert!(error.is_retryable_with_new_token(), "{error}");
     }
     let none = TokenVerifier::default().verify(&hs256(&json!({})), 0);
     assert_eq!(none, Err(TokenError::NoKey));
-    assert!(!TokenError::NoKey.is_curable(), "no token is accepted");
+    assert!(!TokenError::NoKey.is_retryable_with_new_token(), "no token is accepted");
 }
 
 #[test]
-fn only_a_token_that_says_so_is_for_nobody() {
-    let strict = TokenVerifier { needs_user: true, ..verifier() };
-    let read = |claims: Value| strict.read(&hs256(&claims), 0);
+fn an_anonymous_token_needs_an_explicit_empty_sub() {
+    let strict = TokenVerifier { requires_user: true, ..verifier() };
+    let verify = |claims: Value| strict.decode(&hs256(&claims), 0);
     for missing in [json!({"preferred_username": "ann"}), json!({"sub": null})] {
-        let error = read(missing).expect_err("nobody knows whose token it is");
+        let error = verify(missing).expect_err("nobody knows whose token it is");
         assert!(error.to_string().contains("it has no sub"), "{error}");
     }
-    assert!(read(json!({"sub": ""})).is_ok());
-    assert!(read(json!({"channel": "a"})).is_ok(), "anonymous clients have such tokens");
+    assert!(verify(json!({"sub": ""})).is_ok());
+    assert!(verify(json!({"channel": "a"})).is_ok(), "anonymous clients have such tokens");
 }

@@ -1,5 +1,5 @@
 //! Reads the headers of frames from clients.
-use super::{PACKED, WsError};
+use super::{COMPRESSED, WsError};
 
 /// The bits of a frame's first byte that only extensions may set.
 const RESERVED: u8 = 0x70;
@@ -9,13 +9,13 @@ pub(super) struct FrameHeader {
     /// Whether the message ends with this frame.
     pub(super) fin: bool,
     /// Whether this frame begins a packed message.
-    pub(super) packed: bool,
+    pub(super) compressed: bool,
     pub(super) opcode: u8,
     pub(super) mask: [u8; 4],
     /// Bytes of the header itself.
     pub(super) len: usize,
     /// Bytes behind it.
-    pub(super) payload: usize,
+    pub(super) payload_len: usize,
 }
 
 impl FrameHeader {
@@ -23,7 +23,7 @@ impl FrameHeader {
     #[inline]
     pub(super) fn parse(bytes: &[u8], payload_max: usize) -> Result<Result<Self, usize>, WsError> {
         let &[first, second, ref rest @ ..] = bytes else { return Ok(Err(2)) };
-        if first & (RESERVED & !PACKED) != 0 {
+        if first & (RESERVED & !COMPRESSED) != 0 {
             return Err(WsError::Framing("reserved bits are set without an extension"));
         }
         if second & 0x80 == 0 {
@@ -54,8 +54,15 @@ impl FrameHeader {
             return Err(WsError::TooBig);
         }
         let &[a, b, c, d, ..] = rest else { return Ok(Err(len)) };
-        let (fin, packed) = (first & 0x80 != 0, first & PACKED != 0);
-        Ok(Ok(Self { fin, packed, opcode: first & 0xf, mask: [a, b, c, d], len, payload }))
+        let (fin, compressed) = (first & 0x80 != 0, first & COMPRESSED != 0);
+        Ok(Ok(Self {
+            fin,
+            compressed,
+            opcode: first & 0xf,
+            mask: [a, b, c, d],
+            len,
+            payload_len: payload,
+        }))
     }
 }
 

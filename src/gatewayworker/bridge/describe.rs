@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{Bridge, inbox, lossy};
 use crate::gatewayworker::directory::Directory;
-use crate::protocol::peer::Selection;
+use crate::protocol::peer::ConnectionSelector;
 
 #[derive(Serialize)]
 struct Description<'a> {
@@ -30,30 +30,35 @@ struct State {
 
 impl Bridge {
     /// Whether an order of the server API concerns a client.
-    pub(in crate::gatewayworker) fn is_selected(&self, client: u32, selection: &Selection) -> bool {
+    pub(in crate::gatewayworker) fn is_selected(
+        &self,
+        client: u32,
+        selection: &ConnectionSelector,
+    ) -> bool {
         // These clients are told no secret by which somebody could name them.
-        selection.session.is_none() && selection.has(self.id(client), self.id(client))
+        selection.session.is_none()
+            && selection.matches(self.client_id(client), self.client_id(client))
     }
 
-    /// `there`: for how long the client has been connected.
+    /// `connected_for`: for how long the client has been connected.
     pub(in crate::gatewayworker) fn describe(
         &self,
         client: u32,
-        there: Duration,
+        connected_for: Duration,
         directory: &Directory,
     ) -> Bytes {
         let user = directory.user(client);
-        let rooms = directory.groups(client).filter_map(|group| self.room(group));
-        let channels = rooms.chain(user.and_then(|user| inbox(user)));
+        let group_channels = directory.groups(client).filter_map(|group| self.group_channel(group));
+        let channels = group_channels.chain(user.and_then(|user| inbox(user)));
         let description = Description {
-            client: self.id(client).to_string(),
+            client: self.client_id(client).to_string(),
             user: &user.map_or("".into(), |user| lossy(user)),
             app_name: "gatewayworker",
             app_version: "",
             transport: "websocket",
             protocol: "text",
             node: self.node.name.as_str(),
-            connected_ms_ago: u64::try_from(there.as_millis()).unwrap_or(u64::MAX),
+            connected_ms_ago: u64::try_from(connected_for.as_millis()).unwrap_or(u64::MAX),
             state: State {
                 channels: channels.map(|it| (it.as_str().to_owned(), BTreeMap::new())).collect(),
                 connection_token: BTreeMap::new(),

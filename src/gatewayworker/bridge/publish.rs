@@ -5,45 +5,45 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::text::to_data;
-use super::{Bridge, MARK, inbox};
-use crate::delivery::event::Ask;
+use super::{Bridge, ORIGIN_TAG, inbox};
+use crate::delivery::event::RequestKind;
 use crate::gateway::Cause;
-use crate::gatewayworker::frame::Form;
-use crate::gatewayworker::php::json::json;
+use crate::gatewayworker::frame::BodyFormat;
+use crate::gatewayworker::php::json::to_json;
 use crate::gatewayworker::request::{PhpMessage, Recipients};
 use crate::mailbox::Busy;
 use crate::protocol::channel::Channel;
 use crate::protocol::message::Message;
 use crate::protocol::payload::PayloadError;
-use crate::protocol::peer::Body;
+use crate::protocol::peer::OperationBody;
 
 /// Why a message of PHP isn't published.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(in crate::gatewayworker) enum Unpublished {
+pub(in crate::gatewayworker) enum PublishError {
     #[error("its name can't be that of a channel")]
-    Name,
+    InvalidName,
     #[error("the namespace `{0}` isn't configured any more")]
-    Namespace(String),
+    UnknownNamespace(String),
     #[error("it has {0} bytes, and `message_max` allows {1}")]
-    Long(usize, usize),
+    TooLarge(usize, usize),
     #[error("it is neither text nor an array that JSON can say")]
-    Form,
+    UnsupportedFormat,
     #[error(transparent)]
-    Data(#[from] PayloadError),
+    Payload(#[from] PayloadError),
     #[error(transparent)]
     Busy(#[from] Busy),
     /// The cores have refused it.
     #[error("{0}")]
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
-impl Unpublished {
+impl PublishError {
     /// Under what the log and the metrics count it.
     fn cause(&self) -> Cause {
         match self {
-            Self::Name | Self::Namespace(_) => Cause::UnknownChannel,
-            Self::Long(..) | Self::Form | Self::Data(_) => Cause::Framing,
-            Self::Busy(_) | Self::Refused(_) => Cause::Busy,
+            Self::InvalidName | Self::UnknownNamespace(_) => Cause::UnknownChannel,
+            Self::TooLarge(..) | Self::UnsupportedFormat | Self::Payload(_) => Cause::Framing,
+            Self::Busy(_) | Self::Rejected(_) => Cause::Busy,
         }
     }
 }
@@ -52,76 +52,82 @@ impl Bridge {
     /// Publishes a message of PHP for users or groups. PHP sends it to all nodes, and one of them does this.
     pub(in crate::gatewayworker) fn publish(
         &mut self,
-        audience: &Recipients,
+        subscribers: &Recipients,
         message: PhpMessage<'_>,
     ) {
-        let mut channels: Vec<Option<Channel>> = match audience {
+        let mut channels: Vec<Option<Channel>> = match subscribers {
             Recipients::Users(users) => users.iter().map(|user| inbox(user.as_ref())).collect(),
             Recipients::Groups { groups, .. } => {
-                groups.iter().map(|group| self.room(group.as_ref())).collect()
+                groups.iter().map(|group| self.group_channel(group.as_ref())).collect()
             }
             Recipients::One(_) | Recipients::All { .. } | Recipients::Listed(_) => return,
         };
-        channels.retain(|channel| channel.as_ref().is_none_or(|it| self.publishes(it)));
+        channels.retain(|channel| channel.as_ref().is_none_or(|it| self.is_publisher(it)));
         if channels.is_empty() {
             return;
         }
-        match data(message, self.rooms.message_bytes_max) {
+        match publication_data(message, self.config.message_bytes_max) {
             Ok(data) => {
                 for channel in channels {
-                    if let Err(why) = self.publish_in(channel, &data) {
-                        self.note(&why);
+                    if let Err(error) = self.publish_to(channel, &data) {
+                        self.log_error(&error);
                     }
                 }
             }
-            Err(why) => self.note(&why),
+            Err(error) => self.log_error(&error),
         }
     }
 
-    pub(in crate::gatewayworker) fn note(&self, why: &Unpublished) {
-        self.turnstile.note(why.cause(), || {
-            format!("a message to a user or group reaches only clients of GatewayWorker: {why}")
+    pub(in crate::gatewayworker) fn log_error(&self, error: &PublishError) {
+        self.admission.record_refusal(error.cause(), || {
+            format!("a message to a user or group reaches only clients of GatewayWorker: {error}")
         });
     }
 
     /// Publishes JSON in a channel.
-    pub(super) fn publish_in(
+    pub(super) fn publish_to(
         &mut self,
         channel: Option<Channel>,
         data: &Bytes,
-    ) -> Result<(), Unpublished> {
-        let channel = channel.ok_or(Unpublished::Name)?;
-        let namespace = self.rooms.channels.of(&channel);
-        let missing = || Unpublished::Namespace(self.rooms.namespace.clone());
+    ) -> Result<(), PublishError> {
+        let channel = channel.ok_or(PublishError::InvalidName)?;
+        let namespace = self.config.channels.of(&channel);
+        let missing = || PublishError::UnknownNamespace(self.config.namespace.clone());
         let options = namespace.ok_or_else(missing)?.options();
         let message = Message {
             data: data.clone(),
             info: None,
-            tags: [(MARK.0.to_owned(), MARK.1.to_owned())].into(),
-            time_ms: u64::try_from((self.wall)().as_millis()).unwrap_or(u64::MAX),
+            tags: [(ORIGIN_TAG.0.to_owned(), ORIGIN_TAG.1.to_owned())].into(),
+            time_ms: u64::try_from((self.wall_clock)().as_millis()).unwrap_or(u64::MAX),
         };
-        let ask = Ask::Operation(Body::Publish { message: Arc::new(message), key: None });
-        let number = self.number + 1;
-        self.push(number, &channel, options, ask)?;
-        self.number = number;
+        let kind = RequestKind::Operation(OperationBody::Publish {
+            message: Arc::new(message),
+            key: None,
+        });
+        let request_number = self.last_request + 1;
+        self.try_send(request_number, &channel, options, kind)?;
+        self.last_request = request_number;
         Ok(())
     }
 }
 
 /// The data of a publication.
-fn data(PhpMessage { form, body }: PhpMessage<'_>, bytes_max: usize) -> Result<Bytes, Unpublished> {
-    let text = match form {
-        Form::Plain => Cow::Borrowed(body),
-        Form::Value => Cow::Owned(json(body).ok_or(Unpublished::Form)?),
-        Form::Framed => return Err(Unpublished::Form),
+fn publication_data(
+    PhpMessage { format, body }: PhpMessage<'_>,
+    bytes_max: usize,
+) -> Result<Bytes, PublishError> {
+    let text = match format {
+        BodyFormat::Raw => Cow::Borrowed(body),
+        BodyFormat::Serialized => Cow::Owned(to_json(body).ok_or(PublishError::UnsupportedFormat)?),
+        BodyFormat::Framed => return Err(PublishError::UnsupportedFormat),
     };
     // The text of a short message may be up to six times as long in JSON.
     if text.len() > bytes_max {
-        return Err(Unpublished::Long(text.len(), bytes_max));
+        return Err(PublishError::TooLarge(text.len(), bytes_max));
     }
     let data = to_data(&text)?;
     match data.len() {
-        long if long > bytes_max => Err(Unpublished::Long(long, bytes_max)),
+        size if size > bytes_max => Err(PublishError::TooLarge(size, bytes_max)),
         _ => Ok(data),
     }
 }

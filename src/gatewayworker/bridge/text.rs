@@ -9,9 +9,11 @@ use crate::protocol::payload::{Payload, PayloadError};
 
 /// Turns a message of PHP into data for other clients. Bytes that aren't text are base64, as with those of Protobuf clients.
 pub(in crate::gatewayworker) fn to_data(message: &[u8]) -> Result<Bytes, PayloadError> {
-    let Ok(text) = std::str::from_utf8(message) else { return Payload::Bytes(message).carried() };
+    let Ok(text) = std::str::from_utf8(message) else {
+        return Payload::Bytes(message).to_internal();
+    };
     match serde_json::from_str::<&RawValue>(text) {
-        Ok(json) => Payload::Json(json).carried(),
+        Ok(json) => Payload::Json(json).to_internal(),
         Err(_) => Ok(serde_json::Value::from(text).to_string().into()),
     }
 }
@@ -51,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn json_that_some_clients_cannot_read_is_refused() {
+    fn json_that_some_clients_cannot_parse_is_rejected() {
         let deep = format!("{}{}", "[".repeat(300), "]".repeat(300));
         assert_eq!(to_data(deep.as_bytes()), Err(PayloadError::Nesting));
     }

@@ -8,70 +8,70 @@ use super::Name;
 pub(super) struct Index {
     names: HashMap<Name, BTreeSet<u32>>,
     /// The changes since the last look; `None` if nobody looks.
-    moves: Option<Vec<Move>>,
+    member_changes: Option<Vec<MemberChange>>,
     /// The names that came or went since the last look; `None` if nobody looks.
-    turns: Option<Vec<Turn>>,
+    name_changes: Option<Vec<NameChange>>,
 }
 
 /// A name that has got its first client, or has lost its last one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::gatewayworker) struct Turn {
+pub(in crate::gatewayworker) struct NameChange {
     pub(in crate::gatewayworker) name: Name,
     /// Whether it has clients now.
-    pub(in crate::gatewayworker) here: bool,
+    pub(in crate::gatewayworker) added: bool,
 }
 
 /// A client has got a name, or has it no more.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::gatewayworker) struct Move {
+pub(in crate::gatewayworker) struct MemberChange {
     pub(in crate::gatewayworker) client: u32,
     pub(in crate::gatewayworker) name: Name,
     /// Whether the client has it now.
-    pub(in crate::gatewayworker) here: bool,
+    pub(in crate::gatewayworker) added: bool,
 }
 
 impl Index {
-    /// Notes all changes from now on, for [`Index::take_moves`].
-    pub(super) fn watch(&mut self) {
-        self.moves = Some(Vec::new());
+    /// Notes all changes from now on, for [`Index::take_member_changes`].
+    pub(super) fn track_members(&mut self) {
+        self.member_changes = Some(Vec::new());
     }
 
     /// The changes since the last call, in order.
-    pub(super) fn take_moves(&mut self) -> Vec<Move> {
-        self.moves.as_mut().map(std::mem::take).unwrap_or_default()
+    pub(super) fn take_member_changes(&mut self) -> Vec<MemberChange> {
+        self.member_changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Notes which names come and go from now on, beginning with those that are here. With `false`, no more.
-    pub(super) fn watch_names(&mut self, on: bool) {
-        let here = self.names.keys().map(|name| Turn { name: name.clone(), here: true });
-        self.turns = on.then(|| here.collect());
+    pub(super) fn track_names(&mut self, enabled: bool) {
+        let existing = self.names.keys().map(|name| NameChange { name: name.clone(), added: true });
+        self.name_changes = enabled.then(|| existing.collect());
     }
 
     /// The names that came or went since the last call, in order.
-    pub(super) fn take_turns(&mut self) -> Vec<Turn> {
-        self.turns.as_mut().map(std::mem::take).unwrap_or_default()
+    pub(super) fn take_name_changes(&mut self) -> Vec<NameChange> {
+        self.name_changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub(super) fn add(&mut self, name: Name, client: u32) {
         let clients = self.names.entry(name.clone()).or_default();
         let is_first = clients.is_empty();
         if clients.insert(client) {
-            self.note(client, &name, true);
+            self.record_member_change(client, &name, true);
         }
         if is_first {
-            self.note_turn(&name, true);
+            self.record_name_change(&name, true);
         }
     }
 
     pub(super) fn remove(&mut self, name: &Name, client: u32) {
         let Some(clients) = self.names.get_mut(name) else { return };
-        let was_here = clients.remove(&client);
+        let was_member = clients.remove(&client);
         if clients.is_empty() {
             self.names.remove(name);
-            self.note_turn(name, false);
+            self.record_name_change(name, false);
         }
-        if was_here {
-            self.note(client, name, false);
+        if was_member {
+            self.record_member_change(client, name, false);
         }
     }
 
@@ -79,26 +79,26 @@ impl Index {
     pub(super) fn remove_name(&mut self, name: &[u8]) -> BTreeSet<u32> {
         let Some((name, clients)) = self.names.remove_entry(name) else { return BTreeSet::new() };
         for client in &clients {
-            self.note(*client, &name, false);
+            self.record_member_change(*client, &name, false);
         }
-        self.note_turn(&name, false);
+        self.record_name_change(&name, false);
         clients
     }
 
-    fn note_turn(&mut self, name: &Name, here: bool) {
-        if let Some(turns) = &mut self.turns {
-            turns.push(Turn { name: name.clone(), here });
+    fn record_name_change(&mut self, name: &Name, added: bool) {
+        if let Some(changes) = &mut self.name_changes {
+            changes.push(NameChange { name: name.clone(), added });
         }
     }
 
-    fn note(&mut self, client: u32, name: &Name, here: bool) {
-        if let Some(moves) = &mut self.moves {
-            moves.push(Move { client, name: name.clone(), here });
+    fn record_member_change(&mut self, client: u32, name: &Name, added: bool) {
+        if let Some(changes) = &mut self.member_changes {
+            changes.push(MemberChange { client, name: name.clone(), added });
         }
     }
 
     /// The clients with a name, in the order of their numbers.
-    pub(super) fn of(&self, name: &[u8]) -> impl Iterator<Item = u32> + use<'_> {
+    pub(super) fn clients(&self, name: &[u8]) -> impl Iterator<Item = u32> + use<'_> {
         self.names.get(name).into_iter().flatten().copied()
     }
 
@@ -108,8 +108,8 @@ impl Index {
     }
 
     /// The name as its clients share it.
-    pub(super) fn shared(&self, name: Name) -> Name {
-        self.names.get_key_value(&name).map_or(name, |(shared, _)| shared.clone())
+    pub(super) fn intern(&self, name: Name) -> Name {
+        self.names.get_key_value(&name).map_or(name, |(interned, _)| interned.clone())
     }
 
     pub(super) fn names(&self) -> impl ExactSizeIterator<Item = &Name> {

@@ -7,15 +7,15 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::gatewayworker::frame::{Frame, sent};
-use crate::gatewayworker::lists::Named;
+use crate::gatewayworker::frame::{Frame, php_frame};
+use crate::gatewayworker::json_arrays::JsonName;
 use crate::gatewayworker::request::PhpRequest;
 
 /// Does what a frame asks for, and returns the answer.
-fn ask(directory: &mut Directory, command: u8, client: u32, ext: &str) -> String {
-    let frame = sent(command, client, 1, ext.as_bytes(), b"");
-    let frame = Frame::read(&frame).expect("a frame");
-    match PhpRequest::read(&frame).expect("a request") {
+fn execute(directory: &mut Directory, command: u8, client: u32, ext: &str) -> String {
+    let frame = php_frame(command, client, 1, ext.as_bytes(), b"");
+    let frame = Frame::parse(&frame).expect("a frame");
+    match PhpRequest::parse(&frame).expect("a request") {
         PhpRequest::Change(client, change) => {
             directory.change(client, change).expect("allowed");
             String::new()
@@ -24,15 +24,13 @@ fn ask(directory: &mut Directory, command: u8, client: u32, ext: &str) -> String
             directory.ungroup(group);
             String::new()
         }
-        PhpRequest::Question(question) => {
-            String::from_utf8(directory.answer(&question)).expect("text")
-        }
+        PhpRequest::Query(query) => String::from_utf8(directory.respond(&query)).expect("text"),
         other => panic!("{other:?}"),
     }
 }
 
 /// Ann (1) and Bob (2), both in group 12, and a client (3) of nobody.
-fn three() -> Directory {
+fn three_clients() -> Directory {
     let mut directory = Directory::default();
     for client in 1..=3 {
         directory.add(client);
@@ -45,18 +43,18 @@ fn three() -> Directory {
         (20, 2, "b"),
         (204, 2, r#"a:1:{s:1:"n";i:1;}"#),
     ] {
-        ask(&mut directory, command, client, ext);
+        execute(&mut directory, command, client, ext);
     }
     directory
 }
 
 #[test]
-fn golden_answers() {
-    let mut directory = three();
+fn golden_responses() {
+    let mut directory = three_clients();
     let session = r#"s:18:"a:1:{s:1:"n";i:1;}";"#;
     let all = format!(r#"a:3:{{i:1;s:0:"";i:2;{session}i:3;s:0:"";}}"#);
     let of_group = format!(r#"a:2:{{i:1;s:0:"";i:2;{session}}}"#);
-    for (command, client, ext, answer) in [
+    for (command, client, ext, response) in [
         (10, 0, "", &*all),
         (11, 3, "", "i:1;"),
         (11, 4, "", "i:0;"),
@@ -86,54 +84,61 @@ fn golden_answers() {
         ),
         (25, 0, r#"{"fields":["uid"],"where":{"connection_id":[]}}"#, "a:0:{}"),
     ] {
-        assert_eq!(ask(&mut directory, command, client, ext), answer, "command {command}, {ext}");
+        assert_eq!(
+            execute(&mut directory, command, client, ext),
+            response,
+            "command {command}, {ext}"
+        );
     }
-    ask(&mut directory, 21, 2, "b");
-    assert_eq!(ask(&mut directory, 26, 0, ""), "a:1:{i:0;i:12;}");
-    ask(&mut directory, 27, 0, "12");
-    assert_eq!(ask(&mut directory, 26, 0, ""), "a:0:{}");
+    execute(&mut directory, 21, 2, "b");
+    assert_eq!(execute(&mut directory, 26, 0, ""), "a:1:{i:0;i:12;}");
+    execute(&mut directory, 27, 0, "12");
+    assert_eq!(execute(&mut directory, 26, 0, ""), "a:0:{}");
 }
 
 #[test]
-fn clients_that_lack_a_field_come_last() {
-    let mut directory = three();
-    ask(&mut directory, 13, 1, "ann");
-    let uids = ask(&mut directory, 25, 0, r#"{"fields":["uid"],"where":[]}"#);
+fn clients_with_a_missing_field_come_last() {
+    let mut directory = three_clients();
+    execute(&mut directory, 13, 1, "ann");
+    let uids = execute(&mut directory, 25, 0, r#"{"fields":["uid"],"where":[]}"#);
     let expected =
         r#"a:3:{i:2;a:1:{s:3:"uid";s:1:"5";}i:1;a:1:{s:3:"uid";N;}i:3;a:1:{s:3:"uid";N;}}"#;
     assert_eq!(uids, expected);
 }
 
 #[test]
-fn a_session_is_taken_as_it_is_or_merged() {
-    let mut directory = three();
-    ask(&mut directory, 9, 1, r#"a:1:{s:1:"x";i:1;}"#);
-    ask(&mut directory, 9, 1, r#"a:1:{s:1:"y";i:2;}"#);
+fn a_session_update_is_stored_or_merged() {
+    let mut directory = three_clients();
+    execute(&mut directory, 9, 1, r#"a:1:{s:1:"x";i:1;}"#);
+    execute(&mut directory, 9, 1, r#"a:1:{s:1:"y";i:2;}"#);
     assert_eq!(directory.session(1), br#"a:2:{s:1:"x";i:1;s:1:"y";i:2;}"#);
     let refused = directory.change(1, ClientChange::UpdateSession(b"noise"));
-    assert!(matches!(refused, Err(RefusedChange::Session(_))), "{refused:?}");
+    assert!(matches!(refused, Err(ChangeError::InvalidSession(_))), "{refused:?}");
     assert_eq!(directory.remove(1).map(|session| session.len()), Some(30));
 }
 
 #[test]
-fn limits_hold() {
-    let mut directory = three();
+fn limits_are_enforced() {
+    let mut directory = three_clients();
     let long = vec![b'x'; NAME_BYTES_MAX + 1];
-    for (change, refusal) in [
-        (ClientChange::BindUser(b""), RefusedChange::NoName),
-        (ClientChange::Join(b"0"), RefusedChange::NoName),
-        (ClientChange::Join(&long), RefusedChange::LongName(long.len())),
+    for (change, error) in [
+        (ClientChange::BindUser(b""), ChangeError::EmptyName),
+        (ClientChange::Join(b"0"), ChangeError::EmptyName),
+        (ClientChange::Join(&long), ChangeError::NameTooLong(long.len())),
         (
             ClientChange::SetSession(&vec![b'x'; SESSION_BYTES_MAX + 1]),
-            RefusedChange::LongSession(SESSION_BYTES_MAX + 1),
+            ChangeError::SessionTooLarge(SESSION_BYTES_MAX + 1),
         ),
     ] {
-        assert_eq!(directory.change(1, change), Err(refusal));
+        assert_eq!(directory.change(1, change), Err(error));
     }
     for group in 0..GROUPS_MAX {
         assert_eq!(directory.change(3, ClientChange::Join(format!("g{group}").as_bytes())), Ok(()));
     }
-    assert_eq!(directory.change(3, ClientChange::Join(b"one more")), Err(RefusedChange::Groups));
+    assert_eq!(
+        directory.change(3, ClientChange::Join(b"one more")),
+        Err(ChangeError::TooManyGroups)
+    );
     assert_eq!(directory.change(3, ClientChange::Join(b"g0")), Ok(()), "it is in this one already");
 }
 
@@ -163,13 +168,13 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// The user and the groups of a client.
-type Known = (Option<u8>, BTreeSet<u8>);
-type Model = BTreeMap<u32, Known>;
+type ModelClient = (Option<u8>, BTreeSet<u8>);
+type Model = BTreeMap<u32, ModelClient>;
 
 fn apply(directory: &mut Directory, model: &mut Model, step: &Step) {
     let (client, change) = match step {
         Step::Add(client) => {
-            if !directory.has(*client) {
+            if !directory.contains(*client) {
                 directory.add(*client);
                 model.insert(*client, Default::default());
             }
@@ -202,39 +207,42 @@ fn apply(directory: &mut Directory, model: &mut Model, step: &Step) {
 }
 
 /// Applies changes. Each must be one.
-fn follow(told: &mut [BTreeSet<(u8, u32)>; 2], moves: [Vec<Move>; 2]) {
-    for (told, moves) in told.iter_mut().zip(moves) {
-        for Move { client, name, here } in moves {
-            let known = (name[0], client);
-            assert!(if here { told.insert(known) } else { told.remove(&known) }, "{known:?}");
+fn apply_changes(mirror: &mut [BTreeSet<(u8, u32)>; 2], changes: [Vec<MemberChange>; 2]) {
+    for (mirror, changes) in mirror.iter_mut().zip(changes) {
+        for MemberChange { client, name, added } in changes {
+            let member = (name[0], client);
+            assert!(
+                if added { mirror.insert(member) } else { mirror.remove(&member) },
+                "{member:?}"
+            );
         }
     }
 }
 
 proptest! {
     #[test]
-    fn messages_reach_exactly_those_who_are_in(steps in vec(step(), 0..60), except in 0..6_u32) {
+    fn messages_reach_exactly_the_members(steps in vec(step(), 0..60), except in 0..6_u32) {
         let (mut directory, mut model) = (Directory::default(), Model::new());
-        directory.watch();
-        let mut told = [BTreeSet::new(), BTreeSet::new()];
+        directory.track_members();
+        let mut mirror = [BTreeSet::new(), BTreeSet::new()];
         for step in &steps {
             apply(&mut directory, &mut model, step);
-            follow(&mut told, directory.take_moves());
+            apply_changes(&mut mirror, directory.take_member_changes());
         }
         let users = model.iter().filter_map(|(client, (user, _))| Some(((*user)?, *client)));
         let groups = model.iter().flat_map(|(client, (_, groups))| groups.iter().map(|it| (*it, *client)));
-        prop_assert_eq!(told, [users.collect(), groups.collect()]);
+        prop_assert_eq!(mirror, [users.collect(), groups.collect()]);
         for name in 1..5_u8 {
-            let named = || vec![Named(char::from(name).to_string())];
-            let fits = |fits: fn(&Known, u8) -> bool| {
-                model.iter().filter(|(_, it)| fits(it, name)).map(|(client, _)| *client).collect::<Vec<_>>()
+            let named = || vec![JsonName(char::from(name).to_string())];
+            let matching = |matching: fn(&ModelClient, u8) -> bool| {
+                model.iter().filter(|(_, it)| matching(it, name)).map(|(client, _)| *client).collect::<Vec<_>>()
             };
-            let users = directory.audience(&Recipients::Users(named()));
-            prop_assert_eq!(users.to_vec(), fits(|(user, _), name| *user == Some(name)));
-            let audience = Recipients::Groups { groups: named(), except: vec![except] };
-            let members: Vec<_> = fits(|(_, groups), name| groups.contains(&name));
+            let users = directory.recipients(&Recipients::Users(named()));
+            prop_assert_eq!(users.to_vec(), matching(|(user, _), name| *user == Some(name)));
+            let subscribers = Recipients::Groups { groups: named(), except: vec![except] };
+            let members: Vec<_> = matching(|(_, groups), name| groups.contains(&name));
             let others = members.iter().copied().filter(|client| *client != except);
-            prop_assert_eq!(directory.audience(&audience).to_vec(), others.collect::<Vec<_>>());
+            prop_assert_eq!(directory.recipients(&subscribers).to_vec(), others.collect::<Vec<_>>());
         }
         for index in [&directory.users, &directory.groups] {
             prop_assert!(index.names().all(|name| index.count(name) > 0));
@@ -242,17 +250,17 @@ proptest! {
         for client in 0..6 {
             directory.remove(client);
         }
-        let left = directory.users.names().len() + directory.groups.names().len();
-        prop_assert_eq!(left, 0, "nothing is left behind");
+        let remaining = directory.users.names().len() + directory.groups.names().len();
+        prop_assert_eq!(remaining, 0, "nothing is left behind");
     }
 }
 
 #[test]
-fn many_names_go_in_pieces() {
+fn many_names_are_split_into_chunks() {
     let names: BTreeSet<Bytes> = (0..3_000).map(|name| format!("{name:01000}").into()).collect();
-    let pieces = PhpAnswer::Names(names.clone()).pieces();
+    let pieces = PhpResponse::Names(names.clone()).into_chunks();
     assert!(pieces.len() > 5 && pieces.iter().all(|piece| piece.bytes() < 1 << 20));
-    let mut all = PhpAnswer::Names(BTreeSet::new());
-    pieces.into_iter().for_each(|piece| all.add(piece));
-    assert_eq!(all, PhpAnswer::Names(names));
+    let mut all = PhpResponse::Names(BTreeSet::new());
+    pieces.into_iter().for_each(|piece| all.merge(piece));
+    assert_eq!(all, PhpResponse::Names(names));
 }

@@ -11,9 +11,11 @@ pub(super) const DEPTH_MAX: usize = 128;
 
 /// The text isn't a serialized value that this node can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("not a value of PHP's `serialize`, or nested deeper than {DEPTH_MAX}: wrong at byte {at}")]
-pub(in crate::gatewayworker) struct Unreadable {
-    at: usize,
+#[error(
+    "not a value of PHP's `serialize`, or nested deeper than {DEPTH_MAX}: wrong at byte {offset}"
+)]
+pub(in crate::gatewayworker) struct ParseError {
+    offset: usize,
 }
 
 /// A value and all values in it.
@@ -26,43 +28,45 @@ pub(in crate::gatewayworker) struct Graph<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GraphValue<'a> {
     /// A value that contains no others, as it is written.
-    Plain(&'a [u8]),
+    Scalar(&'a [u8]),
     /// An array, or an object if it has a class.
-    Many { class: Option<&'a [u8]>, entries: Entries<'a> },
+    Compound { class: Option<&'a [u8]>, entries: Entries<'a> },
     /// The object with this number.
-    Same(usize),
+    ObjectRef(usize),
 }
 
 /// Keys, as they are written, and where their values are.
-pub(super) type Entries<'a> = Vec<(&'a [u8], ValuePlace)>;
+pub(super) type Entries<'a> = Vec<(&'a [u8], ValueRef)>;
 
 /// Where the value of an entry is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ValuePlace {
+pub(super) enum ValueRef {
     /// Here; its number.
-    Here(usize),
+    Inline(usize),
     /// A reference to the value with this number.
-    Elsewhere(usize),
+    Reference(usize),
 }
 
 impl<'a> Graph<'a> {
-    pub(in crate::gatewayworker) fn read(text: &'a [u8]) -> Result<Self, Unreadable> {
-        let mut reader = GraphReader { cursor: PhpCursor::new(text), values: Vec::new() };
-        let read = reader.value(0);
-        let whole = read == Some(ValuePlace::Here(1)) && reader.cursor.peek().is_none();
-        let count = reader.values.len();
-        let sound = |number: &usize| (1..=count).contains(number);
-        let linked = reader.values.iter().all(|value| match value {
-            GraphValue::Plain(_) => true,
-            GraphValue::Same(number) => sound(number),
-            GraphValue::Many { entries, .. } => entries.iter().all(|(_, place)| match place {
-                ValuePlace::Here(_) => true,
-                ValuePlace::Elsewhere(number) => sound(number),
-            }),
+    pub(in crate::gatewayworker) fn parse(input: &'a [u8]) -> Result<Self, ParseError> {
+        let mut parser = Parser { cursor: PhpCursor::new(input), values: Vec::new() };
+        let root = parser.value(0);
+        let complete = root == Some(ValueRef::Inline(1)) && parser.cursor.peek().is_none();
+        let count = parser.values.len();
+        let in_range = |number: &usize| (1..=count).contains(number);
+        let references_valid = parser.values.iter().all(|value| match value {
+            GraphValue::Scalar(_) => true,
+            GraphValue::ObjectRef(number) => in_range(number),
+            GraphValue::Compound { entries, .. } => {
+                entries.iter().all(|(_, value_ref)| match value_ref {
+                    ValueRef::Inline(_) => true,
+                    ValueRef::Reference(number) => in_range(number),
+                })
+            }
         });
-        match whole && linked {
-            true => Ok(Self { values: reader.values }),
-            false => Err(Unreadable { at: reader.cursor.at() }),
+        match complete && references_valid {
+            true => Ok(Self { values: parser.values }),
+            false => Err(ParseError { offset: parser.cursor.position() }),
         }
     }
 
@@ -71,53 +75,53 @@ impl<'a> Graph<'a> {
     }
 
     /// The entries of a value, if it is an array.
-    pub(super) fn array(&self, place: ValuePlace) -> Option<(usize, &Entries<'a>)> {
-        let (ValuePlace::Here(number) | ValuePlace::Elsewhere(number)) = place;
+    pub(super) fn array(&self, value_ref: ValueRef) -> Option<(usize, &Entries<'a>)> {
+        let (ValueRef::Inline(number) | ValueRef::Reference(number)) = value_ref;
         match self.value(number) {
-            GraphValue::Many { class: None, entries } => Some((number, entries)),
+            GraphValue::Compound { class: None, entries } => Some((number, entries)),
             _ => None,
         }
     }
 }
 
-struct GraphReader<'a> {
+struct Parser<'a> {
     cursor: PhpCursor<'a>,
     values: Vec<GraphValue<'a>>,
 }
 
-impl<'a> GraphReader<'a> {
-    fn value(&mut self, depth: usize) -> Option<ValuePlace> {
-        let (from, kind) = (self.cursor.at(), self.cursor.peek()?);
+impl<'a> Parser<'a> {
+    fn value(&mut self, depth: usize) -> Option<ValueRef> {
+        let (start, kind) = (self.cursor.position(), self.cursor.peek()?);
         if kind == b'R' {
-            return Some(ValuePlace::Elsewhere(self.cursor.link()?));
+            return Some(ValueRef::Reference(self.cursor.back_reference()?));
         }
         // Takes the number before the values in it do.
         let number = self.values.len() + 1;
-        self.values.push(GraphValue::Plain(b""));
+        self.values.push(GraphValue::Scalar(b""));
         let value = match kind {
-            b'r' => GraphValue::Same(self.cursor.link()?),
+            b'r' => GraphValue::ObjectRef(self.cursor.back_reference()?),
             b'a' => {
                 self.cursor.skip(b"a:")?;
-                GraphValue::Many { class: None, entries: self.entries(depth)? }
+                GraphValue::Compound { class: None, entries: self.entries(depth)? }
             }
-            b'O' => GraphValue::Many {
+            b'O' => GraphValue::Compound {
                 class: Some(self.cursor.class()?),
                 entries: self.entries(depth)?,
             },
             b'C' => {
                 self.cursor.class()?;
                 self.cursor.braced()?;
-                GraphValue::Plain(self.cursor.since(from))
+                GraphValue::Scalar(self.cursor.since(start))
             }
-            _ => GraphValue::Plain(self.cursor.plain()?),
+            _ => GraphValue::Scalar(self.cursor.scalar()?),
         };
         self.values[number - 1] = value;
-        Some(ValuePlace::Here(number))
+        Some(ValueRef::Inline(number))
     }
 
     /// `COUNT:{KEY VALUE …}`
     fn entries(&mut self, depth: usize) -> Option<Entries<'a>> {
-        let count = self.cursor.opening()?;
+        let count = self.cursor.entry_count()?;
         if depth >= DEPTH_MAX {
             return None;
         }
@@ -135,27 +139,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_numbered_as_php_does() {
-        let text =
+    fn values_are_numbered_as_in_php() {
+        let input =
             br#"a:4:{i:0;O:3:"Foo":1:{s:1:"x";i:5;}s:1:"a";r:2;s:1:"b";R:3;i:1;C:1:"B":3:{";}}}"#;
-        let graph = Graph::read(text).expect("a value");
-        let (_, entries) = graph.array(ValuePlace::Here(1)).expect("an array");
-        let places: Vec<_> = entries.iter().map(|(_, place)| *place).collect();
-        let expected = [
-            ValuePlace::Here(2),
-            ValuePlace::Here(4),
-            ValuePlace::Elsewhere(3),
-            ValuePlace::Here(5),
-        ];
-        assert_eq!(places, expected);
-        assert_eq!(graph.value(4), &GraphValue::Same(2));
-        assert_eq!(graph.value(5), &GraphValue::Plain(br#"C:1:"B":3:{";}}"#));
+        let graph = Graph::parse(input).expect("a value");
+        let (_, entries) = graph.array(ValueRef::Inline(1)).expect("an array");
+        let value_refs: Vec<_> = entries.iter().map(|(_, value_ref)| *value_ref).collect();
+        let expected =
+            [ValueRef::Inline(2), ValueRef::Inline(4), ValueRef::Reference(3), ValueRef::Inline(5)];
+        assert_eq!(value_refs, expected);
+        assert_eq!(graph.value(4), &GraphValue::ObjectRef(2));
+        assert_eq!(graph.value(5), &GraphValue::Scalar(br#"C:1:"B":3:{";}}"#));
     }
 
     #[test]
-    fn noise_is_an_error() {
+    fn malformed_input_is_an_error() {
         let deep = [b"a:1:{i:0;".repeat(200), b"N;".to_vec(), b"}".repeat(200)].concat();
-        for text in [
+        for input in [
             &b""[..],
             b"i:1",
             b"x",
@@ -169,7 +169,7 @@ mod tests {
             b"R:1;",
             &deep,
         ] {
-            assert!(Graph::read(text).is_err(), "{}", String::from_utf8_lossy(text));
+            assert!(Graph::parse(input).is_err(), "{}", String::from_utf8_lossy(input));
         }
     }
 }

@@ -1,51 +1,56 @@
 //! Golden frames: what PHP sends for each command and question.
 use super::*;
-use crate::gatewayworker::frame::sent;
+use crate::gatewayworker::frame::php_frame;
 
-fn named(names: &[&str]) -> Vec<Named> {
-    names.iter().map(|name| Named((*name).to_owned())).collect()
+fn json_names(names: &[&str]) -> Vec<JsonName> {
+    names.iter().map(|name| JsonName((*name).to_owned())).collect()
 }
 
 #[track_caller]
-fn means(command: u8, ext: &str, body: &str, expected: &PhpRequest<'_>) {
-    let frame = sent(command, 7, 1, ext.as_bytes(), body.as_bytes());
-    let frame = Frame::read(&frame).expect("a frame");
-    assert_eq!(PhpRequest::read(&frame).as_ref(), Ok(expected), "command {command}");
+fn assert_parses(command: u8, ext: &str, body: &str, expected: &PhpRequest<'_>) {
+    let frame = php_frame(command, 7, 1, ext.as_bytes(), body.as_bytes());
+    let frame = Frame::parse(&frame).expect("a frame");
+    assert_eq!(PhpRequest::parse(&frame).as_ref(), Ok(expected), "command {command}");
 }
 
 #[test]
 fn messages_for_clients() {
-    let hi = PhpMessage { form: Form::Plain, body: b"hi" };
-    for (command, ext, audience) in [
+    let hi = PhpMessage { format: BodyFormat::Raw, body: b"hi" };
+    for (command, ext, subscribers) in [
         (5, "", Recipients::One(7)),
         (6, "", Recipients::All { except: vec![] }),
         (6, r#"{"exclude":{"3":3,"4":4}}"#, Recipients::All { except: vec![3, 4] }),
         (6, r#"{"connections":{"3":3}}"#, Recipients::Listed(vec![3])),
         (6, r#"{"connections":[]}"#, Recipients::Listed(vec![])),
-        (14, r#"["ann",5]"#, Recipients::Users(named(&["ann", "5"]))),
+        (14, r#"["ann",5]"#, Recipients::Users(json_names(&["ann", "5"]))),
         (
             22,
             r#"{"group":["a",1],"exclude":null}"#,
-            Recipients::Groups { groups: named(&["a", "1"]), except: vec![] },
+            Recipients::Groups { groups: json_names(&["a", "1"]), except: vec![] },
         ),
         (
             22,
             r#"{"group":["a"],"exclude":{"9":9}}"#,
-            Recipients::Groups { groups: named(&["a"]), except: vec![9] },
+            Recipients::Groups { groups: json_names(&["a"]), except: vec![9] },
         ),
     ] {
-        means(command, ext, "hi", &PhpRequest::Send(audience, hi));
+        assert_parses(command, ext, "hi", &PhpRequest::Send(subscribers, hi));
     }
 }
 
 #[test]
-fn ends_and_changes() {
-    means(7, "", "bye", &PhpRequest::Kick(7, Some(PhpMessage { form: Form::Plain, body: b"bye" })));
-    means(7, "", "", &PhpRequest::Kick(7, None));
-    let null = sent(7, 7, 0, b"", b"N;");
-    let null = Frame::read(&null).expect("a frame");
-    assert_eq!(PhpRequest::read(&null), Ok(PhpRequest::Kick(7, None)));
-    means(8, "", "", &PhpRequest::Destroy(7));
+fn disconnects_and_changes() {
+    assert_parses(
+        7,
+        "",
+        "bye",
+        &PhpRequest::Kick(7, Some(PhpMessage { format: BodyFormat::Raw, body: b"bye" })),
+    );
+    assert_parses(7, "", "", &PhpRequest::Kick(7, None));
+    let null = php_frame(7, 7, 0, b"", b"N;");
+    let null = Frame::parse(&null).expect("a frame");
+    assert_eq!(PhpRequest::parse(&null), Ok(PhpRequest::Kick(7, None)));
+    assert_parses(8, "", "", &PhpRequest::Destroy(7));
     for (command, change) in [
         (9, ClientChange::UpdateSession(b"x")),
         (12, ClientChange::BindUser(b"x")),
@@ -54,43 +59,45 @@ fn ends_and_changes() {
         (21, ClientChange::Leave(b"x")),
         (204, ClientChange::SetSession(b"x")),
     ] {
-        means(command, "x", "", &PhpRequest::Change(7, change));
+        assert_parses(command, "x", "", &PhpRequest::Change(7, change));
     }
-    means(27, "x", "", &PhpRequest::Ungroup(b"x"));
+    assert_parses(27, "x", "", &PhpRequest::Ungroup(b"x"));
 }
 
 #[test]
-fn questions() {
-    let select =
-        |which| Select { fields: Values(vec![SelectedField::Uid, SelectedField::Groups]), which };
-    let which = Which {
-        groups: Values(named(&["g"])),
-        uid: Values(named(&["1"])),
-        clients: Values(vec![8]),
+fn queries() {
+    let select = |filter| Select {
+        fields: ArrayValues(vec![SelectedField::Uid, SelectedField::Groups]),
+        filter,
     };
-    for (command, ext, question) in [
-        (10, "", PhpQuestion::Sessions),
-        (11, "", PhpQuestion::IsOnline(7)),
-        (15, "ann", PhpQuestion::ClientsOfUser(b"ann")),
-        (16, r#"["ann",5]"#, PhpQuestion::ClientsOfUsers(named(&["ann", "5"]))),
-        (23, "g", PhpQuestion::SessionsOfGroup(b"g")),
-        (24, "", PhpQuestion::CountOfGroup(b"")),
-        (26, "", PhpQuestion::Groups),
-        (28, r#"["g"]"#, PhpQuestion::CountsOfGroups(named(&["g"]))),
-        (203, "", PhpQuestion::Session(7)),
-        (25, r#"{"fields":["uid","groups"],"where":[]}"#, PhpQuestion::Select(select(None))),
+    let filter = SelectFilter {
+        groups: ArrayValues(json_names(&["g"])),
+        uid: ArrayValues(json_names(&["1"])),
+        clients: ArrayValues(vec![8]),
+    };
+    for (command, ext, query) in [
+        (10, "", PhpQuery::Sessions),
+        (11, "", PhpQuery::IsOnline(7)),
+        (15, "ann", PhpQuery::ClientsOfUser(b"ann")),
+        (16, r#"["ann",5]"#, PhpQuery::ClientsOfUsers(json_names(&["ann", "5"]))),
+        (23, "g", PhpQuery::SessionsOfGroup(b"g")),
+        (24, "", PhpQuery::CountOfGroup(b"")),
+        (26, "", PhpQuery::Groups),
+        (28, r#"["g"]"#, PhpQuery::CountsOfGroups(json_names(&["g"]))),
+        (203, "", PhpQuery::Session(7)),
+        (25, r#"{"fields":["uid","groups"],"where":[]}"#, PhpQuery::Select(select(None))),
         (
             25,
             r#"{"fields":["uid","groups"],"where":{"groups":["g"],"uid":[1],"connection_id":{"8":8}}}"#,
-            PhpQuestion::Select(select(Some(which))),
+            PhpQuery::Select(select(Some(filter))),
         ),
         (
             25,
             r#"{"fields":["uid","groups"],"where":{"connection_id":[]}}"#,
-            PhpQuestion::Select(select(Some(Which::default()))),
+            PhpQuery::Select(select(Some(SelectFilter::default()))),
         ),
     ] {
-        means(command, ext, "", &PhpRequest::Question(question));
+        assert_parses(command, ext, "", &PhpRequest::Query(query));
     }
 }
 
@@ -98,19 +105,19 @@ fn questions() {
 fn hellos() {
     let hello = |key: &str| PhpHello { worker_key: key.to_owned(), secret_key: "s".to_owned() };
     let worker = r#"{"worker_key":"Chat:0","secret_key":"s"}"#;
-    means(200, "", worker, &PhpRequest::Worker(hello("Chat:0")));
-    means(202, "", r#"{"secret_key":"s"}"#, &PhpRequest::Caller(hello("")));
+    assert_parses(200, "", worker, &PhpRequest::WorkerHello(hello("Chat:0")));
+    assert_parses(202, "", r#"{"secret_key":"s"}"#, &PhpRequest::GatewayClientHello(hello("")));
 }
 
 #[test]
-fn misfits_say_what_is_wrong() {
+fn request_errors_say_what_is_wrong() {
     let read = |command, ext: &[u8]| {
-        let frame = sent(command, 7, 1, ext, b"");
-        let frame = Frame::read(&frame).expect("a frame");
-        PhpRequest::read(&frame).expect_err("a misfit")
+        let frame = php_frame(command, 7, 1, ext, b"");
+        let frame = Frame::parse(&frame).expect("a frame");
+        PhpRequest::parse(&frame).expect_err("a misfit")
     };
-    assert_eq!(read(99, b""), Misfit::Unknown(99));
+    assert_eq!(read(99, b""), RequestError::UnknownCommand(99));
     let select = read(25, b"{");
-    assert!(select.wants_answer() && select.to_string().contains("command 25"), "{select}");
-    assert!(!read(14, b"x").wants_answer());
+    assert!(select.expects_response() && select.to_string().contains("command 25"), "{select}");
+    assert!(!read(14, b"x").expects_response());
 }

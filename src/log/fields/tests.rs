@@ -2,19 +2,19 @@
 use std::fs::{File, read_to_string};
 
 use super::*;
-use crate::plain::Plain;
+use crate::sanitize::SanitizingWriter;
 
 #[test]
-fn words_from_outside_stay_within_their_line() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let log = folder.path().join("log");
+fn untrusted_input_cannot_forge_a_log_line() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let log = dir.path().join("log");
     let writer = File::create(&log).expect("a writable folder");
     let subscriber = tracing_subscriber::fmt().fmt_fields(LogFields).with_ansi(false);
     let subscriber = subscriber.with_writer(writer).without_time().finish();
     tracing::subscriber::with_default(subscriber, || {
-        let said = "a\n ERROR forged\r\x1b[2J\u{9b}2J\u{202e} \"ü\" \\";
-        let error = std::io::Error::other(said);
-        tracing::warn!(worker = %said, said, error = &error as &dyn std::error::Error, "{said}");
+        let input = "a\n ERROR forged\r\x1b[2J\u{9b}2J\u{202e} \"ü\" \\";
+        let error = std::io::Error::other(input);
+        tracing::warn!(worker = %input, said = input, error = &error as &dyn std::error::Error, "{input}");
     });
     let escaped = r#"a\u000a ERROR forged\u000d\u001b[2J\u009b2J\u202e "ü" \"#;
     let line = read_to_string(&log).expect("a log");
@@ -25,16 +25,18 @@ fn words_from_outside_stay_within_their_line() {
 }
 
 #[test]
-fn a_line_in_json_is_json_and_gives_a_terminal_no_orders() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("log");
+fn a_json_line_is_valid_json_without_control_characters() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("log");
     let file = File::create(&path).expect("a writable folder");
-    let writer = move || Plain::new(file.try_clone().expect("an open file"));
+    let writer = move || SanitizingWriter::new(file.try_clone().expect("an open file"));
     let subscriber = tracing_subscriber::fmt().json().flatten_event(true).with_writer(writer);
-    let said = "a\nb\u{9b}2J\u{7f}\u{202e} \"ü\" \\";
-    tracing::subscriber::with_default(subscriber.finish(), || tracing::warn!(said, "heard"));
+    let input = "a\nb\u{9b}2J\u{7f}\u{202e} \"ü\" \\";
+    tracing::subscriber::with_default(subscriber.finish(), || {
+        tracing::warn!(said = input, "heard")
+    });
     let log = read_to_string(&path).expect("a log");
     let line: serde_json::Value = serde_json::from_str(&log).expect("JSON");
-    assert_eq!(line["said"], said);
-    assert!(!log.trim_end().contains(|letter: char| letter.is_control() || letter == '\u{202e}'));
+    assert_eq!(line["said"], input);
+    assert!(!log.trim_end().contains(|c: char| c.is_control() || c == '\u{202e}'));
 }

@@ -9,34 +9,34 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::membership::{GossipMessage, MemberState, Membership, MembershipConfig, Snapshot};
-use crate::protocol::contact::Finding;
 use crate::protocol::ids::{Incarnation, NodeId};
+use crate::protocol::reachability::ProbeResult;
 
 #[derive(Clone, Default)]
-struct Net {
+struct Network {
     nodes: BTreeMap<SocketAddr, (NodeId, mpsc::Sender<GossipMessage>)>,
-    cuts: BTreeSet<(SocketAddr, SocketAddr)>,
+    cut_links: BTreeSet<(SocketAddr, SocketAddr)>,
 }
 
-impl Net {
+impl Network {
     fn reaches(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let known = self.nodes.contains_key(&from) && self.nodes.contains_key(&to);
-        known && !self.cuts.contains(&(from.min(to), from.max(to)))
+        known && !self.cut_links.contains(&(from.min(to), from.max(to)))
     }
 }
 
 pub(super) struct Node {
     pub(super) membership: Membership,
     address: SocketAddr,
-    findings: mpsc::Sender<Finding>,
+    probe_results: mpsc::Sender<ProbeResult>,
 }
 
 /// A cluster; the name of each node is one letter.
 #[derive(Default)]
 pub(super) struct Mesh {
-    net: watch::Sender<Net>,
+    network: watch::Sender<Network>,
     nodes: BTreeMap<char, Node>,
-    started: u64,
+    starts: u64,
 }
 
 pub(super) fn address_of(name: char) -> SocketAddr {
@@ -72,125 +72,135 @@ impl Mesh {
         &mut self,
         name: char,
         address: SocketAddr,
-        change: impl FnOnce(&mut MembershipConfig),
+        configure: impl FnOnce(&mut MembershipConfig),
     ) {
-        self.started += 1;
-        let incarnation = Incarnation(u128::from(self.started) << 64);
+        self.starts += 1;
+        let incarnation = Incarnation(u128::from(self.starts) << 64);
         let id = NodeId { name: name.to_string().parse().unwrap(), incarnation };
-        let mut config = MembershipConfig::new(id.clone(), self.started, address);
-        change(&mut config);
+        let mut config = MembershipConfig::new(id.clone(), self.starts, address);
+        configure(&mut config);
         let (gossip_out, sent) = mpsc::channel(64);
         let (mailbox, gossip_in) = mpsc::channel(64);
         let (linked, links) = watch::channel(Vec::new());
-        let (findings, found) = mpsc::channel(4);
-        let membership = Membership::start(config, gossip_out, gossip_in, links, found).unwrap();
-        self.net.send_modify(|net| {
-            net.nodes.insert(address, (id, mailbox));
+        let (probe_results, probe_rx) = mpsc::channel(4);
+        let membership = Membership::start(config, gossip_out, gossip_in, links, probe_rx).unwrap();
+        self.network.send_modify(|network| {
+            network.nodes.insert(address, (id, mailbox));
         });
-        tokio::spawn(carry(address, sent, self.net.subscribe()));
+        tokio::spawn(forward_gossip(address, sent, self.network.subscribe()));
         let state = membership.state.clone();
-        tokio::spawn(link(address, membership.snapshots(), self.net.subscribe(), linked, state));
-        self.nodes.insert(name, Node { membership, address, findings });
+        tokio::spawn(maintain_links(
+            address,
+            membership.snapshots(),
+            self.network.subscribe(),
+            linked,
+            state,
+        ));
+        self.nodes.insert(name, Node { membership, address, probe_results });
     }
 
     /// Kills a node, which tells nobody that it leaves.
     pub(super) fn kill(&mut self, name: char) {
         if let Some(node) = self.nodes.remove(&name) {
-            self.net.send_modify(|net| {
-                net.nodes.remove(&node.address);
+            self.network.send_modify(|network| {
+                network.nodes.remove(&node.address);
             });
         }
     }
 
     /// Gives a node a message that seems to come from itself.
-    pub(super) fn tell(&self, name: char, bytes: Bytes) {
+    pub(super) fn inject_gossip(&self, name: char, bytes: Bytes) {
         let address = self.node(name).address;
-        let mailbox = self.net.borrow().nodes[&address].1.clone();
+        let mailbox = self.network.borrow().nodes[&address].1.clone();
         mailbox.try_send((address, bytes)).unwrap();
     }
 
     /// Tells a node what was found out about another one.
-    pub(super) fn find(&self, name: char, finding: Finding) {
-        self.node(name).findings.try_send(finding).unwrap();
+    pub(super) fn inject_probe_result(&self, name: char, result: ProbeResult) {
+        self.node(name).probe_results.try_send(result).unwrap();
     }
 
-    pub(super) fn cut(&self, one: char, other: char) {
+    pub(super) fn cut_link(&self, one: char, other: char) {
         let (one, other) = (self.node(one).address, self.node(other).address);
-        self.net.send_modify(|net| {
-            net.cuts.insert((one.min(other), one.max(other)));
+        self.network.send_modify(|network| {
+            network.cut_links.insert((one.min(other), one.max(other)));
         });
     }
 
     pub(super) fn heal(&self) {
-        self.net.send_modify(|net| net.cuts.clear());
+        self.network.send_modify(|network| network.cut_links.clear());
     }
 
     pub(super) fn node(&self, name: char) -> &Node {
         &self.nodes[&name]
     }
 
-    pub(super) fn now(&self, name: char) -> Snapshot {
+    pub(super) fn snapshot(&self, name: char) -> Snapshot {
         self.node(name).membership.snapshots().borrow().as_ref().clone()
     }
 
     /// The snapshots of all nodes, in order of their names.
     pub(super) fn snapshots(&self) -> Vec<Snapshot> {
-        self.nodes.keys().map(|&name| self.now(name)).collect()
+        self.nodes.keys().map(|&name| self.snapshot(name)).collect()
     }
 
-    pub(super) async fn sees(&self, name: char, what: impl Fn(&Snapshot) -> bool) {
+    pub(super) async fn wait_for(&self, name: char, predicate: impl Fn(&Snapshot) -> bool) {
         let mut snapshots = self.node(name).membership.snapshots();
-        let seen = timeout(Duration::from_secs(100), snapshots.wait_for(|s| what(s))).await;
-        assert!(seen.is_ok_and(|seen| seen.is_ok()), "{name} sees {:#?}", self.now(name));
+        let result = timeout(Duration::from_secs(100), snapshots.wait_for(|s| predicate(s))).await;
+        assert!(
+            result.is_ok_and(|result| result.is_ok()),
+            "{name} sees {:#?}",
+            self.snapshot(name)
+        );
     }
 
     /// Waits until all nodes have this view at the same time, and returns how long it took.
-    pub(super) async fn all_see(&self, names: &str) -> Duration {
+    pub(super) async fn wait_for_view(&self, names: &str) -> Duration {
         let start = Instant::now();
         while self.snapshots().iter().any(|snapshot| view(snapshot) != names) {
             for &name in self.nodes.keys() {
-                self.sees(name, |snapshot| view(snapshot) == names).await;
+                self.wait_for(name, |snapshot| view(snapshot) == names).await;
             }
         }
         start.elapsed()
     }
 }
 
-async fn carry(
+async fn forward_gossip(
     from: SocketAddr,
     mut sent: mpsc::Receiver<GossipMessage>,
-    net: watch::Receiver<Net>,
+    network: watch::Receiver<Network>,
 ) {
     while let Some((to, bytes)) = sent.recv().await {
         tokio::time::sleep(Duration::from_micros(300)).await;
-        let net = net.borrow();
-        if net.reaches(from, to) {
+        let network = network.borrow();
+        if network.reaches(from, to) {
             // A full mailbox drops the message, as a link does.
-            let _ = net.nodes[&to].1.try_send((from, bytes));
+            let _ = network.nodes[&to].1.try_send((from, bytes));
         }
     }
 }
 
 /// Links a node with those that gossip names. The node turns `up` with its first link, as one that
 /// has nothing to learn.
-async fn link(
+async fn maintain_links(
     me: SocketAddr,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
-    mut net: watch::Receiver<Net>,
+    mut network: watch::Receiver<Network>,
     linked: watch::Sender<Vec<NodeId>>,
     state: Arc<watch::Sender<MemberState>>,
 ) {
     loop {
         let links: Vec<NodeId> = {
-            let net = net.borrow_and_update();
-            let targets = &snapshots.borrow_and_update().targets;
-            let reached = targets.iter().filter(|target| net.reaches(me, target.address));
-            let peers = reached.map(|target| (net.nodes[&target.address].0.clone(), target));
+            let network = network.borrow_and_update();
+            let targets = &snapshots.borrow_and_update().dial_targets;
+            let reached = targets.iter().filter(|target| network.reaches(me, target.address));
+            let peers = reached.map(|target| (network.nodes[&target.address].0.clone(), target));
             let same = peers.filter(|(peer, target)| target.id.as_ref() == Some(peer));
             same.map(|(peer, _)| peer).collect()
         };
         if !links.is_empty() {
-            crate::membership::facts::raise(&state, MemberState::Up);
+            crate::membership::metadata::advance_state(&state, MemberState::Up);
         }
         linked.send_if_modified(|linked| {
             let changed = *linked != links;
@@ -199,7 +209,7 @@ async fn link(
         });
         tokio::select! {
             changed = snapshots.changed() => if changed.is_err() { return },
-            _ = net.changed() => {}
+            _ = network.changed() => {}
         }
     }
 }

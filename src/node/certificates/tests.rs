@@ -8,10 +8,10 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::super::credentials::{FILE_BYTES_MAX, credentials};
+use super::super::credentials::{FILE_BYTES_MAX, load_credentials};
 use super::super::{Environment, STOP_TIMEOUT_MIN};
 use super::*;
-use crate::config::{ClientTls, Config, MeshListen, SecretText};
+use crate::config::{ClientTls, Config, MeshListen, SecretString};
 use crate::peers::{GossipQueues, OperatorPem, PeersConfig, udp};
 use crate::protocol::ids::{Incarnation, NodeId};
 use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
@@ -19,15 +19,15 @@ use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 const SECRET: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 /// The files of a node, and its links.
-struct Node {
+struct Fixture {
     tls: LinkTls,
     peers: Peers,
-    _folder: TempDir,
+    _dir: TempDir,
     _gossip: GossipQueues,
 }
 
 /// The files of a node whose certificate is its own authority and ends with this year.
-fn files(year: i32) -> OperatorPem {
+fn self_signed_pem(year: i32) -> OperatorPem {
     let key = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
     let names = vec!["n1.example.org".to_owned()];
     let mut params = CertificateParams::new(names).expect("a host name");
@@ -42,22 +42,22 @@ fn pem(kind: &str, der: &[u8]) -> Vec<u8> {
 }
 
 /// The configuration of a node with these files, and the folder in which they are.
-fn configured(pem: &OperatorPem) -> (Config, TempDir) {
-    let folder = TempDir::new().expect("a folder");
-    let path = |name| Some(folder.path().join(name));
+fn config_with_files(pem: &OperatorPem) -> (Config, TempDir) {
+    let dir = TempDir::new().expect("a folder");
+    let path = |name| Some(dir.path().join(name));
     let tls = LinkTls { ca: path("ca"), cert: path("cert"), key: path("key") };
-    write(&tls, pem);
+    write_files(&tls, pem);
     let config = Config {
         name: "n1".parse().expect("a legal name"),
-        secret: Some(SecretText::new(SECRET)),
+        secret: Some(SecretString::new(SECRET)),
         tls,
         ..Config::default()
     };
-    (config, folder)
+    (config, dir)
 }
 
-fn start() -> Node {
-    let (config, folder) = configured(&files(2100));
+fn start() -> Fixture {
+    let (config, dir) = config_with_files(&self_signed_pem(2100));
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let peers_config = PeersConfig {
         node: NodeId { name: config.name.clone(), incarnation: Incarnation(1) },
@@ -68,105 +68,105 @@ fn start() -> Node {
         advertise: socket.local_addr().expect("a bound socket"),
         url: None,
         idle_timeout: std::time::Duration::from_secs(1),
-        credentials: credentials(&config).expect("readable files"),
+        credentials: load_credentials(&config).expect("readable files"),
     };
     let (socket, runtime) = udp(socket, |_| ()).expect("a socket");
     let (peers, gossip) =
         Peers::start(peers_config, socket, runtime, mpsc::channel(1).0).expect("links");
-    Node { tls: config.tls, peers, _folder: folder, _gossip: gossip }
+    Fixture { tls: config.tls, peers, _dir: dir, _gossip: gossip }
 }
 
-fn write(tls: &LinkTls, pem: &OperatorPem) {
+fn write_files(tls: &LinkTls, pem: &OperatorPem) {
     for (path, bytes) in [(&tls.ca, &pem.ca), (&tls.cert, &pem.cert), (&tls.key, &pem.key)] {
         std::fs::write(path.as_ref().expect("a path"), bytes).expect("a writable folder");
     }
 }
 
 #[tokio::test]
-async fn another_look_tells_what_changed_or_why_nothing_did() {
+async fn a_reload_reports_what_changed_or_why_it_failed() {
     let node = start();
-    let look = async |tls: &LinkTls| match reread(tls, &node.peers).await {
+    let try_reload = async |tls: &LinkTls| match reload(tls, &node.peers).await {
         Ok(renewal) => renewal.to_string(),
         Err(error) => format!("{error:#}"),
     };
-    assert_eq!(look(&node.tls).await, "the certificate files are unchanged");
-    let next = files(2100);
+    assert_eq!(try_reload(&node.tls).await, "the certificate files are unchanged");
+    let next = self_signed_pem(2100);
     let cert = node.tls.cert.as_ref().expect("a path");
     std::fs::write(cert, &next.cert).expect("a writable folder");
-    let text = look(&node.tls).await;
+    let text = try_reload(&node.tls).await;
     assert_eq!(text, "`tls.key`: this is not the key of the certificate in `tls.cert`");
-    write(&node.tls, &next);
-    let text = look(&node.tls).await;
+    write_files(&node.tls, &next);
+    let text = try_reload(&node.tls).await;
     assert!(text.starts_with("new certificate and authorities; "), "{text}");
 
     let device = LinkTls { key: Some("/dev/null".into()), ..node.tls.clone() };
-    let text = look(&device).await;
+    let text = try_reload(&device).await;
     assert!(text.starts_with("`tls.key`: cannot read /dev/null: it is no regular file"), "{text}");
-    let endless = vec![b'-'; FILE_BYTES_MAX as usize + 1];
-    std::fs::write(cert, endless).expect("a writable folder");
-    let text = look(&node.tls).await;
+    let oversized = vec![b'-'; FILE_BYTES_MAX as usize + 1];
+    std::fs::write(cert, oversized).expect("a writable folder");
+    let text = try_reload(&node.tls).await;
     assert!(text.ends_with("it is longer than 1048576 bytes"), "{text}");
 }
 
 /// The clock is paused: it jumps to the next timer when all tasks wait.
 #[tokio::test(start_paused = true)]
-async fn changed_files_are_found_without_a_signal() {
+async fn changed_files_are_detected_without_a_signal() {
     let node = start();
-    let renewing = tokio::spawn(renew(node.tls.clone(), node.peers.clone()));
-    let left = || node.peers.certificates()[0].1;
-    let before = left();
-    write(&node.tls, &files(2200));
-    let found = async {
-        while left() <= before {
-            sleep(LOOK_INTERVAL / 10).await;
+    let watcher = tokio::spawn(watch_files(node.tls.clone(), node.peers.clone()));
+    let seconds_left = || node.peers.certificate_expiries()[0].1;
+    let before = seconds_left();
+    write_files(&node.tls, &self_signed_pem(2200));
+    let detected = async {
+        while seconds_left() <= before {
+            sleep(POLL_INTERVAL / 10).await;
         }
     };
-    timeout(LOOK_INTERVAL * 3, found).await.expect("a look in time");
-    renewing.abort();
+    timeout(POLL_INTERVAL * 3, detected).await.expect("a look in time");
+    watcher.abort();
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_see_changed_files_without_a_signal() {
-    let (mut config, _folder) = configured(&files(2100));
+async fn the_client_certificate_is_reloaded_without_a_signal() {
+    let (mut config, _dir) = config_with_files(&self_signed_pem(2100));
     let LinkTls { cert, key, .. } = config.tls.clone();
     config.client.tls = ClientTls { cert, key };
-    let certificate = clients::certificate(&config).expect("sound files").expect("TLS");
-    let renewing = tokio::spawn(clients::renew(config.client.tls, certificate.clone()));
-    let left = || certificate.seconds_left()[0].1;
-    let before = left();
-    write(&config.tls, &files(2200));
-    let found = async {
-        while left() <= before {
-            sleep(LOOK_INTERVAL / 10).await;
+    let certificate = clients::load_certificate(&config).expect("sound files").expect("TLS");
+    let watcher = tokio::spawn(clients::watch_files(config.client.tls, certificate.clone()));
+    let seconds_left = || certificate.seconds_left()[0].1;
+    let before = seconds_left();
+    write_files(&config.tls, &self_signed_pem(2200));
+    let detected = async {
+        while seconds_left() <= before {
+            sleep(POLL_INTERVAL / 10).await;
         }
     };
-    timeout(LOOK_INTERVAL * 3, found).await.expect("a look in time");
-    renewing.abort();
+    timeout(POLL_INTERVAL * 3, detected).await.expect("a look in time");
+    watcher.abort();
 }
 
 #[tokio::test]
-async fn a_node_that_peers_would_refuse_says_so_at_its_start() {
-    tokio::task::LocalSet::new().run_until(start_with_a_foreign_authority()).await;
+async fn a_certificate_that_peers_would_refuse_is_logged_at_startup() {
+    tokio::task::LocalSet::new().run_until(start_with_an_untrusted_ca()).await;
 }
 
-async fn start_with_a_foreign_authority() {
-    let pem = OperatorPem { ca: files(2100).ca, ..files(2100) };
-    let (mut config, folder) = configured(&pem);
+async fn start_with_an_untrusted_ca() {
+    let pem = OperatorPem { ca: self_signed_pem(2100).ca, ..self_signed_pem(2100) };
+    let (mut config, dir) = config_with_files(&pem);
     config.listen = ([127, 0, 0, 1], 0).into();
     config.mesh_listen = Some(MeshListen(([127, 0, 0, 1], 0).into()));
     // The node runs on this thread alone, whose log goes into a file.
     config.client.shards = 1;
-    let log = folder.path().join("log");
+    let log = dir.path().join("log");
     let writer = File::create(&log).expect("a writable folder");
     let subscriber = tracing_subscriber::fmt().with_writer(writer).finish();
     let _guard = crate::log_capture::start(subscriber);
     let environment = Environment::bind(&config).expect("free ports");
     let node = super::super::Node::start(config, environment).await.expect("a node");
-    let told = async {
+    let logged = async {
         while !read_to_string(&log).expect("a log").contains("certificate.unfit") {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(120), told).await.expect("an error in the log");
+    timeout(Duration::from_secs(120), logged).await.expect("an error in the log");
     node.stop(STOP_TIMEOUT_MIN).await;
 }

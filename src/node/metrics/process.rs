@@ -6,10 +6,10 @@ use rustix::process::{Resource, getrlimit};
 /// How many files are open. Since Linux 6.2 the folder itself tells; before, its entries are counted, which takes
 /// some milliseconds with very many connections.
 pub(super) fn files_open() -> Option<u64> {
-    const FOLDER: &str = "/proc/self/fd";
-    match fs::metadata(FOLDER).ok()?.len() {
-        0 => Some(fs::read_dir(FOLDER).ok()?.count() as u64),
-        told => Some(told),
+    const FD_DIR: &str = "/proc/self/fd";
+    match fs::metadata(FD_DIR).ok()?.len() {
+        0 => Some(fs::read_dir(FD_DIR).ok()?.count() as u64),
+        count => Some(count),
     }
 }
 
@@ -19,7 +19,7 @@ pub(super) fn files_max() -> Option<u64> {
 }
 
 /// Bytes of memory that the process takes now.
-pub(super) fn resident() -> Option<u64> {
+pub(super) fn resident_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kilobytes: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_tells_of_open_files_and_memory() {
+    fn the_os_reports_open_files_and_resident_memory() {
         let before = files_open().expect("Linux tells");
         let files: Vec<_> = (0..50).map(|_| fs::File::open("/proc/self/stat")).collect();
         assert!(
@@ -40,6 +40,6 @@ mod tests {
             files.len()
         );
         assert!(files_max().is_none_or(|max| max > before));
-        assert!(resident().expect("it tells") > 1 << 20);
+        assert!(resident_bytes().expect("it tells") > 1 << 20);
     }
 }

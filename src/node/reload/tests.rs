@@ -3,9 +3,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::config::knobs::knobs;
-use crate::config::setting::Raw;
-use crate::config::{Namespace, SecretText};
+use crate::config::settings::settings;
+use crate::config::value::Raw;
+use crate::config::{Namespace, SecretString};
 use crate::node::{Environment, STOP_TIMEOUT_MIN};
 
 const KEY: &str = "abcdefghijklmnop";
@@ -17,12 +17,12 @@ fn config() -> Config {
 }
 
 fn set(config: &mut Config, key: &str, text: &str) {
-    let knob = knobs().find(|knob| knob.key == key).expect("a key");
-    assert!(knob.set(config, Raw::Text(text)), "{key}");
+    let setting = settings().find(|setting| setting.key == key).expect("a key");
+    assert!(setting.set(config, Raw::Text(text)), "{key}");
 }
 
-fn told(started: &Config, applied: &Config, next: &Config) -> (String, String) {
-    let ChangedSettings { changed, needs_restart } = ChangedSettings::new(started, applied, next);
+fn logged_changes(initial: &Config, applied: &Config, next: &Config) -> (String, String) {
+    let ChangedSettings { changed, needs_restart } = ChangedSettings::new(initial, applied, next);
     (changed, needs_restart)
 }
 
@@ -31,100 +31,100 @@ async fn status_of_call(node: SocketAddr) -> u16 {
     let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
     let agent: ureq::Agent = config.build().into();
     let call = agent.get(format!("http://{node}/api/status")).header("x-api-key", KEY);
-    let answer = tokio::task::spawn_blocking(move || call.call()).await.expect("no panic");
-    answer.expect("an answer").status().as_u16()
+    let response = tokio::task::spawn_blocking(move || call.call()).await.expect("no panic");
+    response.expect("an answer").status().as_u16()
 }
 
 #[test]
-fn each_changed_key_is_told_and_no_secret() {
+fn each_changed_key_is_logged_and_secrets_are_masked() {
     let old = config();
     let mut new = old.clone();
-    assert_eq!(told(&old, &old, &new), (String::new(), String::new()));
+    assert_eq!(logged_changes(&old, &old, &new), (String::new(), String::new()));
     new.per_user.connections_max = 5;
-    new.api.keys = vec![SecretText::new(KEY)].into();
+    new.api.keys = vec![SecretString::new(KEY)].into();
     new.copies = 3;
-    new.channels.plain.allow_subscribe = true;
+    new.channels.without_namespace.allow_subscribe = true;
     new.channels.namespaces.insert("chat".to_owned(), Namespace::default());
     let changed = "per_user.connections_max = 5, api.keys = [\"********\"], \
         channels.allow_subscribe = true, namespaces.chat = new";
-    assert_eq!(told(&old, &old, &new), (changed.to_owned(), "copies = 3".to_owned()));
-    let again = told(&old, &new, &new);
+    assert_eq!(logged_changes(&old, &old, &new), (changed.to_owned(), "copies = 3".to_owned()));
+    let again = logged_changes(&old, &new, &new);
     assert_eq!(again, (String::new(), "copies = 3".to_owned()), "it still needs a restart");
-    assert_eq!(told(&old, &new, &old).0.matches("namespaces.chat = gone").count(), 1);
+    assert_eq!(logged_changes(&old, &new, &old).0.matches("namespaces.chat = gone").count(), 1);
 }
 
 #[test]
-fn the_manual_names_each_setting_that_a_reload_applies() {
+fn the_manual_lists_each_reloadable_setting() {
     let manual = include_str!("../../../docs/run.md");
     let (_, rest) = manual.split_once("| applies at once |").expect("the table");
     let (table, _) = rest.split_once("\n\n").expect("its end");
-    for live in LIVE {
-        let is_table = live.ends_with('.') || !live.contains('.') && *live != "message_max";
+    for entry in RELOADABLE {
+        let is_table = entry.ends_with('.') || !entry.contains('.') && *entry != "message_max";
         let name = if is_table {
-            format!("`[{}]`", live.trim_end_matches('.'))
+            format!("`[{}]`", entry.trim_end_matches('.'))
         } else {
-            format!("`{live}`")
+            format!("`{entry}`")
         };
         assert!(table.contains(&name), "{name}");
     }
 }
 
 #[test]
-fn no_secret_changes_unnoticed() {
-    for knob in knobs().filter(|knob| knob.secret()) {
+fn every_changed_secret_is_detected() {
+    for setting in settings().filter(|setting| setting.is_secret()) {
         let with = |text| {
             let mut config = config();
-            set(&mut config, knob.key, text);
+            set(&mut config, setting.key, text);
             config
         };
         let [one, other] = ["0123456789abcdef0123456789abcdef", "fedcba98765432100123456789abcdef"];
         let keys: Vec<_> = changes(&with(one), &with(other)).into_iter().map(|it| it.0).collect();
-        assert_eq!(keys, [knob.key]);
+        assert_eq!(keys, [setting.key]);
     }
 }
 
 #[tokio::test]
-async fn a_wrong_configuration_changes_nothing_and_a_right_one_is_applied() {
+async fn an_invalid_configuration_changes_nothing_and_a_valid_one_is_applied() {
     tokio::task::LocalSet::new().run_until(reload_twice()).await;
 }
 
 async fn reload_twice() {
     let next = Arc::new(Mutex::new(None::<Config>));
     let levels = Arc::new(Mutex::new(Vec::new()));
-    let (file, heard) = (next.clone(), levels.clone());
-    let source = Source {
+    let (file, recorded) = (next.clone(), levels.clone());
+    let source = ConfigSource {
         load: Box::new(move || {
             let config = file.lock().expect("no panic").clone();
             config.ok_or_else(|| anyhow::anyhow!("the file isn't TOML"))
         }),
         set_log_level: Box::new(move |level| {
-            heard.lock().expect("no panic").push(level.to_owned());
+            recorded.lock().expect("no panic").push(level.to_owned());
             Ok(())
         }),
     };
     let old = config();
     let environment = Environment::bind(&old).expect("free ports");
-    let bound = environment.bound;
+    let address = environment.local_address;
     let node = Node::start(old.clone(), environment).await.expect("a node");
-    let mut reloads = Reloads::new(old.clone(), source);
-    reloads.reload(&node).await;
-    assert_eq!(reloads.applied, old);
+    let mut reloader = Reloader::new(old.clone(), source);
+    reloader.reload(&node).await;
+    assert_eq!(reloader.applied, old);
     let open = Config { dev: true, ..old.clone() };
     *next.lock().expect("no panic") = Some(open);
-    reloads.reload(&node).await;
-    assert_eq!(reloads.applied, old, "`dev` needs a restart");
+    reloader.reload(&node).await;
+    assert_eq!(reloader.applied, old, "`dev` needs a restart");
     assert!(levels.lock().expect("no panic").is_empty());
     let mut quiet = old;
     set(&mut quiet, "log.level", "warn");
     quiet.client.even_out = false;
-    quiet.api.keys = vec![SecretText::new(KEY)].into();
-    assert_eq!(status_of_call(bound).await, 401);
+    quiet.api.keys = vec![SecretString::new(KEY)].into();
+    assert_eq!(status_of_call(address).await, 401);
     *next.lock().expect("no panic") = Some(quiet.clone());
-    reloads.reload(&node).await;
-    assert_eq!(reloads.applied, quiet);
+    reloader.reload(&node).await;
+    assert_eq!(reloader.applied, quiet);
     assert_eq!(*levels.lock().expect("no panic"), ["warn"]);
-    assert!(!node.gateway.moves().are_allowed());
-    assert_eq!(status_of_call(bound).await, 200);
+    assert!(!node.gateway.rebalancer().is_enabled());
+    assert_eq!(status_of_call(address).await, 200);
     node.stop(STOP_TIMEOUT_MIN).await;
 }
 
@@ -138,7 +138,7 @@ fn a_reload_never_locks_everybody_out() {
         }
         next
     };
-    let source = || Source {
+    let source = || ConfigSource {
         load: Box::new(|| anyhow::bail!("not called")),
         set_log_level: Box::new(|_| Ok(())),
     };
@@ -146,14 +146,17 @@ fn a_reload_never_locks_everybody_out() {
     let (open, closed) = (("client.allow_anonymous", "true"), ("copies", "3"));
     let signed = ("token.hmac_secret", secret);
     let refused = |applied: &[_], next: &[_]| {
-        let reloads = Reloads::new(from_file(applied), source());
-        reloads.keep_doors_open(&from_file(next)).err().map(|error| error.to_string())
+        let reloader = Reloader::new(from_file(applied), source());
+        reloader.check_no_lockout(&from_file(next)).err().map(|error| error.to_string())
     };
-    let said = refused(&[signed], &[closed]).expect("refused");
-    assert!(said.starts_with("no client could connect any more"), "{said}");
+    let message = refused(&[signed], &[closed]).expect("refused");
+    assert!(message.starts_with("no client could connect any more"), "{message}");
     for before in [closed, open, signed] {
-        let said = refused(&[before], &[]).expect("refused");
-        assert!(said.starts_with("the configuration file has no settings any more"), "{said}");
+        let message = refused(&[before], &[]).expect("refused");
+        assert!(
+            message.starts_with("the configuration file has no settings any more"),
+            "{message}"
+        );
     }
     for (before, next) in [(signed, open), (open, signed), (closed, closed), (closed, open)] {
         assert_eq!(refused(&[before], &[next]), None);

@@ -4,13 +4,13 @@ use prometheus_client::registry::Registry;
 use serde_json::json;
 
 use super::*;
-use crate::api::{Located, NodeFacts, NodeReport};
+use crate::api::{KeyPlacement, NodeContext, NodeReport};
 
 /// A node that waits for the rest of its cluster.
-struct Lonely;
+struct JoiningNode;
 
 #[async_trait]
-impl NodeFacts for Lonely {
+impl NodeContext for JoiningNode {
     async fn ready(&self) -> Result<(), Vec<String>> {
         Err(vec!["joining".to_owned(), "sees too few nodes to serve".to_owned()])
     }
@@ -29,7 +29,7 @@ impl NodeFacts for Lonely {
         vec![self.report()]
     }
 
-    async fn locate(&self, _: &str) -> Located {
+    async fn locate(&self, _: &str) -> KeyPlacement {
         unreachable!("a service manager never asks for an owner")
     }
 
@@ -39,24 +39,28 @@ impl NodeFacts for Lonely {
 }
 
 /// A service manager at this address, and the service that a node finds by it.
-fn meet(name: &OsStr, address: &SocketAddr, more: &[(&str, &str)]) -> (UnixDatagram, Service) {
+fn fixture(
+    name: &OsStr,
+    address: &SocketAddr,
+    extra_env: &[(&str, &str)],
+) -> (UnixDatagram, SystemdNotifier) {
     let manager = std::os::unix::net::UnixDatagram::bind_addr(address).expect("a free address");
     manager.set_nonblocking(true).expect("a socket");
-    let variable = |wanted: &str| match wanted {
+    let get_env = |requested: &str| match requested {
         "NOTIFY_SOCKET" => Some(name.to_owned()),
-        _ => more.iter().find(|(name, _)| *name == wanted).map(|(_, value)| value.into()),
+        _ => extra_env.iter().find(|(name, _)| *name == requested).map(|(_, value)| value.into()),
     };
-    (UnixDatagram::from_std(manager).expect("a socket"), Service::find(variable))
+    (UnixDatagram::from_std(manager).expect("a socket"), SystemdNotifier::from_env(get_env))
 }
 
-fn meet_at_path(more: &[(&str, &str)]) -> (UnixDatagram, Service) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("notify");
+fn fixture_at_path(extra_env: &[(&str, &str)]) -> (UnixDatagram, SystemdNotifier) {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("notify");
     // The socket stays when its name is gone.
-    meet(path.as_os_str(), &SocketAddr::from_pathname(&path).expect("a short path"), more)
+    fixture(path.as_os_str(), &SocketAddr::from_pathname(&path).expect("a short path"), extra_env)
 }
 
-async fn heard(manager: &UnixDatagram) -> String {
+async fn recv_message(manager: &UnixDatagram) -> String {
     let mut message = [0; 256];
     let len = timeout(Duration::from_secs(20), manager.recv(&mut message)).await;
     let len = len.expect("a message in time").expect("a message");
@@ -64,56 +68,57 @@ async fn heard(manager: &UnixDatagram) -> String {
 }
 
 #[tokio::test]
-async fn messages_reach_paths() {
-    let (manager, service) = meet_at_path(&[]);
-    service.stopping().await;
-    assert_eq!(heard(&manager).await, "STOPPING=1");
+async fn messages_reach_a_socket_by_path() {
+    let (manager, notifier) = fixture_at_path(&[]);
+    notifier.stopping().await;
+    assert_eq!(recv_message(&manager).await, "STOPPING=1");
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn messages_reach_abstract_names() {
+async fn messages_reach_a_socket_by_abstract_name() {
     let name = format!("orbweb-test-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
-    let (manager, service) = meet(format!("@{name}").as_ref(), &address, &[]);
-    service.stopping().await;
-    assert_eq!(heard(&manager).await, "STOPPING=1");
+    let (manager, notifier) = fixture(format!("@{name}").as_ref(), &address, &[]);
+    notifier.stopping().await;
+    assert_eq!(recv_message(&manager).await, "STOPPING=1");
 }
 
 #[tokio::test]
-async fn a_reload_is_told_with_its_time_once_the_node_is_ready() {
-    let (manager, service) = meet_at_path(&[]);
-    service.reload(async {}).await;
-    service.ready.store(true, Ordering::Relaxed);
-    service.reload(async {}).await;
-    let begun = heard(&manager).await;
-    let time = begun.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").expect("the first message");
+async fn a_reload_is_reported_with_a_timestamp_once_the_node_is_ready() {
+    let (manager, notifier) = fixture_at_path(&[]);
+    notifier.reload(async {}).await;
+    notifier.ready.store(true, Ordering::Relaxed);
+    notifier.reload(async {}).await;
+    let reloading = recv_message(&manager).await;
+    let time = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").expect("the first message");
     assert!(time.parse::<u64>().is_ok_and(|time| time > 0), "{time}");
-    assert_eq!(heard(&manager).await, "READY=1");
+    assert_eq!(recv_message(&manager).await, "READY=1");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_start_does_not_wait_for_nodes_that_are_started_after_it() {
-    let (manager, service) = meet_at_path(&[]);
-    let node = Vitals { facts: Arc::new(Lonely), snapshots: None, engine: Arc::default() };
-    let began = Instant::now();
+async fn startup_does_not_wait_for_nodes_that_are_started_later() {
+    let (manager, notifier) = fixture_at_path(&[]);
+    let node =
+        ServiceStatus { context: Arc::new(JoiningNode), snapshots: None, engine: Arc::default() };
+    let started_at = Instant::now();
     let messages = async {
-        let why = "STATUS=isn't ready: joining; sees too few nodes to serve";
-        assert_eq!(heard(&manager).await, why);
-        assert_eq!(heard(&manager).await, format!("READY=1\n{why}"));
+        let status = "STATUS=isn't ready: joining; sees too few nodes to serve";
+        assert_eq!(recv_message(&manager).await, status);
+        assert_eq!(recv_message(&manager).await, format!("READY=1\n{status}"));
     };
     tokio::select! {
-        () = service.show(&node) => unreachable!("it never ends"),
+        () = notifier.report_status(&node) => unreachable!("it never ends"),
         () = messages => {}
     }
-    assert_eq!(began.elapsed().as_secs(), 10);
+    assert_eq!(started_at.elapsed().as_secs(), 10);
 }
 
 #[tokio::test(start_paused = true)]
-async fn signs_of_life_end_with_those_of_the_engine() {
-    let (manager, service) = meet_at_path(&[("WATCHDOG_USEC", "4000000")]);
-    let engine = ArcSwap::from_pointee(CoreStatus::default());
-    let signs = async |alive: bool| {
+async fn watchdog_pings_stop_when_the_engine_stalls() {
+    let (manager, notifier) = fixture_at_path(&[("WATCHDOG_USEC", "4000000")]);
+    let engine = ArcSwap::from_pointee(StateMachineStatus::default());
+    let count_pings = async |alive: bool| {
         let steps = async {
             for _ in 0..40 {
                 sleep(Duration::from_millis(100)).await;
@@ -123,33 +128,35 @@ async fn signs_of_life_end_with_those_of_the_engine() {
             }
         };
         tokio::select! {
-            () = service.give_signs(&engine) => unreachable!("it never ends"),
+            () = notifier.ping_watchdog(&engine) => unreachable!("it never ends"),
             () = steps => {}
         }
         std::iter::from_fn(|| manager.try_recv(&mut [0; 64]).ok()).count()
     };
-    assert!((3..=4).contains(&signs(true).await));
-    assert_eq!(signs(false).await, 0);
+    assert!((3..=4).contains(&count_pings(true).await));
+    assert_eq!(count_pings(false).await, 0);
 }
 
 #[tokio::test]
-async fn only_the_process_that_is_watched_gives_signs() {
-    let found = |values: &[(&str, &str)]| {
-        let value = |wanted: &str| values.iter().find(|(name, _)| *name == wanted);
-        watchdog(|name| value(name).map(|(_, value)| value.into()))
+async fn only_the_watched_process_pings_the_watchdog() {
+    let timeout_for = |values: &[(&str, &str)]| {
+        let value = |requested: &str| values.iter().find(|(name, _)| *name == requested);
+        read_watchdog_timeout(|name| value(name).map(|(_, value)| value.into()))
     };
     let (own, usec) = (std::process::id().to_string(), ("WATCHDOG_USEC", "3000000"));
-    assert_eq!(found(&[usec]), Some(Duration::from_secs(3)));
-    assert_eq!(found(&[usec, ("WATCHDOG_PID", own.as_str())]), Some(Duration::from_secs(3)));
-    assert_eq!(found(&[usec, ("WATCHDOG_PID", "1")]), None);
-    for none in ["0", "", "soon"] {
-        assert_eq!(found(&[("WATCHDOG_USEC", none)]), None);
+    assert_eq!(timeout_for(&[usec]), Some(Duration::from_secs(3)));
+    assert_eq!(timeout_for(&[usec, ("WATCHDOG_PID", own.as_str())]), Some(Duration::from_secs(3)));
+    assert_eq!(timeout_for(&[usec, ("WATCHDOG_PID", "1")]), None);
+    for invalid in ["0", "", "soon"] {
+        assert_eq!(timeout_for(&[("WATCHDOG_USEC", invalid)]), None);
     }
 }
 
 #[tokio::test]
 async fn a_node_runs_without_a_service_manager() {
-    assert!(!Service::find(|_| None).tell("READY=1").await);
-    let service = Service::find(|name| (name == "NOTIFY_SOCKET").then(|| "/nowhere/at-all".into()));
-    assert!(!service.tell("READY=1").await);
+    assert!(!SystemdNotifier::from_env(|_| None).notify("READY=1").await);
+    let notifier = SystemdNotifier::from_env(|name| {
+        (name == "NOTIFY_SOCKET").then(|| "/nowhere/at-all".into())
+    });
+    assert!(!notifier.notify("READY=1").await);
 }

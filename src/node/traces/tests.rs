@@ -6,11 +6,11 @@ use std::thread;
 use super::*;
 
 /// A collector that gives these answers, one for each request. Returns its address.
-fn collector<const N: usize>(answers: [(&'static str, &'static str); N]) -> String {
+fn fake_collector<const N: usize>(responses: [(&'static str, &'static str); N]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/v1/traces", listener.local_addr().expect("bound"));
     thread::spawn(move || {
-        for (head, body) in answers {
+        for (head, body) in responses {
             let (mut stream, _) = listener.accept().expect("a connection");
             let (mut reader, mut line, mut length) = (BufReader::new(&stream), String::new(), 0);
             while line != "\r\n" {
@@ -33,33 +33,33 @@ fn collector<const N: usize>(answers: [(&'static str, &'static str); N]) -> Stri
 }
 
 /// Sends spans to such a collector. Returns how many it refuses, and the error.
-async fn refusal<const N: usize>(
-    answers: [(&'static str, &'static str); N],
+async fn export_failure<const N: usize>(
+    responses: [(&'static str, &'static str); N],
 ) -> Option<(Option<u64>, String)> {
-    let url = collector(answers);
-    let sent = deliver(&url, Arc::new(json!({ "spans": 1 }))).await;
+    let url = fake_collector(responses);
+    let sent = export_with_retries(&url, Arc::new(json!({ "spans": 1 }))).await;
     sent.err().map(|it| (it.spans, format!("{:#}", it.error).replace(&url, "it")))
 }
 
 #[tokio::test]
-async fn rejected_spans_are_told() {
+async fn rejected_spans_are_reported() {
     const TEXT: &str =
         r#"{"partialSuccess": {"rejectedSpans": "3", "errorMessage": "over quota"}}"#;
     const NUMBER: &str =
         r#"{"partialSuccess": {"rejectedSpans": 3, "errorMessage": "over quota"}}"#;
     for rejected in [TEXT, NUMBER] {
-        let told = refusal([("200 OK", rejected)]).await.expect("some are rejected");
-        assert_eq!(told, (Some(3), "it rejects spans: over quota".to_owned()));
+        let failure = export_failure([("200 OK", rejected)]).await.expect("some are rejected");
+        assert_eq!(failure, (Some(3), "it rejects spans: over quota".to_owned()));
     }
-    for taken in ["", "{}", r#"{"partialSuccess": {"errorMessage": "only a hint"}}"#] {
-        assert_eq!(refusal([("200 OK", taken)]).await, None, "{taken}");
+    for accepted in ["", "{}", r#"{"partialSuccess": {"errorMessage": "only a hint"}}"#] {
+        assert_eq!(export_failure([("200 OK", accepted)]).await, None, "{accepted}");
     }
 }
 
 #[tokio::test]
 async fn a_busy_collector_gets_the_same_spans_again() {
     const BUSY: (&str, &str) = ("503 Service Unavailable\r\nretry-after: 0", "");
-    assert_eq!(refusal([BUSY, ("200 OK", "{}")]).await, None);
-    let (spans, error) = refusal([BUSY; 3]).await.expect("it is busy for too long");
+    assert_eq!(export_failure([BUSY, ("200 OK", "{}")]).await, None);
+    let (spans, error) = export_failure([BUSY; 3]).await.expect("it is busy for too long");
     assert_eq!((spans, &*error), (None, "it has been busy 3 times"));
 }

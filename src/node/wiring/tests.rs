@@ -13,24 +13,24 @@ async fn statuses<const N: usize>(address: SocketAddr, paths: [&'static str; N])
     let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
     let agent: ureq::Agent = config.build().into();
     let status = move |path| {
-        let answer = agent.get(format!("http://{address}{path}")).call();
-        answer.expect("an answer").status().as_u16()
+        let response = agent.get(format!("http://{address}{path}")).call();
+        response.expect("an answer").status().as_u16()
     };
     spawn_blocking(move || paths.map(status)).await.expect("no panic")
 }
 
 #[tokio::test]
-async fn what_is_for_operators_is_on_their_listener_alone_if_they_have_one() {
+async fn admin_routes_are_served_only_on_the_admin_listener_if_there_is_one() {
     const PATHS: [&str; 4] = ["/healthz", "/metrics", "/api/status", gateway::PATH];
     let loopback = ([127, 0, 0, 1], 0).into();
-    for apart in [false, true] {
+    for has_admin_listener in [false, true] {
         let mut config = Config { listen: loopback, ..Config::default() };
-        config.admin_listen = apart.then_some(loopback);
+        config.admin_listen = has_admin_listener.then_some(loopback);
         config.client.shards = 2;
         LocalSet::new()
             .run_until(async {
                 let environment = Environment::bind(&config).expect("free ports");
-                let clients = environment.bound;
+                let clients = environment.local_address;
                 let admin = environment.admin.as_ref().map(TcpListener::local_addr);
                 let node = start(config, environment).await.expect("a node");
                 match admin {
@@ -48,26 +48,26 @@ async fn what_is_for_operators_is_on_their_listener_alone_if_they_have_one() {
 }
 
 #[tokio::test]
-async fn behind_a_proxy_wrong_keys_lock_out_only_the_person_who_tries_them() {
+async fn behind_a_proxy_wrong_keys_lock_out_only_the_client_that_sends_them() {
     let mut config = Config { listen: ([127, 0, 0, 1], 0).into(), ..Config::default() };
     config.client.shards = 2;
     config.client.trusted_proxies = vec!["127.0.0.1".parse().expect("a network")];
     LocalSet::new()
         .run_until(async {
             let environment = Environment::bind(&config).expect("free ports");
-            let login = format!("http://{}/admin/login", environment.bound);
+            let login = format!("http://{}/admin/login", environment.local_address);
             let node = start(config, environment).await.expect("a node");
             let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
             let agent: ureq::Agent = agent.build().into();
-            let answered = spawn_blocking(move || {
-                let wrong_key = |person: &str| {
-                    let request = agent.post(&login).header("x-forwarded-for", person);
+            let statuses_seen = spawn_blocking(move || {
+                let wrong_key = |client_ip: &str| {
+                    let request = agent.post(&login).header("x-forwarded-for", client_ip);
                     request.send("key=wrong").expect("an answer").status().as_u16()
                 };
-                let greedy = (0..20).take_while(|_| wrong_key("1.1.1.1") == 401).count();
-                (greedy, wrong_key("1.1.1.1"), wrong_key("2.2.2.2"))
+                let attempts_allowed = (0..20).take_while(|_| wrong_key("1.1.1.1") == 401).count();
+                (attempts_allowed, wrong_key("1.1.1.1"), wrong_key("2.2.2.2"))
             });
-            assert_eq!(answered.await.expect("no panic"), (10, 429, 401));
+            assert_eq!(statuses_seen.await.expect("no panic"), (10, 429, 401));
             node.stop(STOP_TIMEOUT_MIN).await;
         })
         .await;

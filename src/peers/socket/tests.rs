@@ -11,10 +11,10 @@ use tokio::time::timeout;
 use super::*;
 
 /// Longer than anything here takes, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const DATAGRAM: [u8; 1000] = [7; 1000];
 
-fn bound() -> UdpSocket {
+fn bind_loopback() -> UdpSocket {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port")
 }
 
@@ -24,7 +24,7 @@ fn datagram(to: SocketAddr) -> Transmit<'static> {
 }
 
 /// The lengths of the datagrams that one try reads into two buffers.
-async fn received(socket: &MeshSocket) -> Vec<usize> {
+async fn receive_lengths(socket: &MeshSocket) -> Vec<usize> {
     let mut buffers = [[0; 2000]; 2];
     let mut meta = [RecvMeta::default(); 2];
     let mut slices = buffers.each_mut().map(|buffer| IoSliceMut::new(buffer));
@@ -33,57 +33,57 @@ async fn received(socket: &MeshSocket) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn what_comes_is_read_to_its_end_and_what_comes_later_wakes() {
-    let [sender, receiver] = [(); 2].map(|()| MeshSocket::new(bound(), |_| ()));
+async fn pending_datagrams_are_drained_and_a_later_one_wakes_the_reader() {
+    let [sender, receiver] = [(); 2].map(|()| MeshSocket::new(bind_loopback(), |_| ()));
     let (sender, receiver) = (sender.expect("a socket"), Arc::new(receiver.expect("a socket")));
-    let one = datagram(receiver.local_addr().expect("bound"));
+    let transmit = datagram(receiver.local_addr().expect("bound"));
     for _ in 0..3 {
-        sender.try_send(&one).expect("room");
+        sender.try_send(&transmit).expect("room");
     }
-    assert_eq!(received(&receiver).await, [1000, 1000]);
-    assert_eq!(received(&receiver).await, [1000]);
-    assert_eq!(received(&receiver).now_or_never(), None);
-    let waiting = tokio::spawn(async move { received(&receiver).await });
+    assert_eq!(receive_lengths(&receiver).await, [1000, 1000]);
+    assert_eq!(receive_lengths(&receiver).await, [1000]);
+    assert_eq!(receive_lengths(&receiver).now_or_never(), None);
+    let waiting = tokio::spawn(async move { receive_lengths(&receiver).await });
     tokio::task::yield_now().await;
     assert!(!waiting.is_finished());
-    sender.try_send(&one).expect("room");
-    let later = timeout(PATIENCE, waiting).await.expect("woken in time");
+    sender.try_send(&transmit).expect("room");
+    let later = timeout(TEST_TIMEOUT, waiting).await.expect("woken in time");
     assert_eq!(later.expect("no panic"), [1000]);
 }
 
 /// Loopback takes everything at once. This test uses a pair of sockets, which is full when the other end
 /// doesn't read.
 #[tokio::test]
-async fn all_who_wait_for_room_learn_of_it() {
-    let (here, there) = UnixDatagram::pair().expect("a pair");
-    here.set_nonblocking(true).expect("a socket that doesn't wait");
-    let other = here.try_clone().expect("a descriptor");
-    let outgoing = SendRoom {
-        socket: Arc::new(UdpSocket::from(OwnedFd::from(other))),
-        full: Mutex::default(),
-        waiting: Arc::default(),
+async fn all_tasks_that_wait_for_writability_are_woken() {
+    let (sender, receiver) = UnixDatagram::pair().expect("a pair");
+    sender.set_nonblocking(true).expect("a socket that doesn't wait");
+    let duplicate = sender.try_clone().expect("a descriptor");
+    let outgoing = WriteReadiness {
+        socket: Arc::new(UdpSocket::from(OwnedFd::from(duplicate))),
+        registration: Mutex::default(),
+        waiters: Arc::default(),
     };
     let outgoing = Arc::new(outgoing);
     // Twice, because there may be no room again later.
     for _ in 0..2 {
-        let room = poll_fn(|cx| outgoing.poll_room(cx)).now_or_never();
-        assert!(matches!(room, Some(Ok(()))), "there is room until something finds none");
+        let writable = poll_fn(|cx| outgoing.poll_writable(cx)).now_or_never();
+        assert!(matches!(writable, Some(Ok(()))), "there is room until something finds none");
         let mut sent = 0;
-        while here.send(&DATAGRAM).is_ok() {
+        while sender.send(&DATAGRAM).is_ok() {
             sent += 1;
         }
-        outgoing.watch().expect("a descriptor is watched");
+        outgoing.register().expect("a descriptor is watched");
         let mut tasks = [(); 2].map(|()| {
             let outgoing = outgoing.clone();
-            tokio::spawn(async move { poll_fn(|cx| outgoing.poll_room(cx)).await })
+            tokio::spawn(async move { poll_fn(|cx| outgoing.poll_writable(cx)).await })
         });
         tokio::task::yield_now().await;
         assert!(tasks.iter().all(|task| !task.is_finished()));
         for _ in 0..sent {
-            there.recv(&mut [0; DATAGRAM.len()]).expect("a datagram");
+            receiver.recv(&mut [0; DATAGRAM.len()]).expect("a datagram");
         }
         let [first, second] = &mut tasks;
-        let both = timeout(PATIENCE, async { tokio::join!(first, second) }).await;
+        let both = timeout(TEST_TIMEOUT, async { tokio::join!(first, second) }).await;
         let (first, second) = both.expect("woken in time");
         first.expect("no panic").expect("no error");
         second.expect("no panic").expect("no error");

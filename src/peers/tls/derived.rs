@@ -9,7 +9,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::keyring::{KeyringKeys, Leaf};
-use super::{SERVER_NAME, TlsError, certified, first_eight};
+use super::{SERVER_NAME, TlsError, certified_key, first_eight_bytes};
 use crate::identity::Secret;
 use crate::protocol::ids::NodeId;
 
@@ -18,7 +18,7 @@ const PKCS8_ED25519_PREFIX: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// A certificate for each secret that is accepted, of which there is at least one.
-pub(super) fn make<'a>(
+pub(super) fn generate<'a>(
     secrets: impl Iterator<Item = &'a Secret>,
     node: &NodeId,
 ) -> Result<KeyringKeys, TlsError> {
@@ -35,19 +35,19 @@ fn derived_leaf(
     node: &NodeId,
     roots: &mut RootCertStore,
 ) -> Result<Leaf, TlsError> {
-    let id = u64::from_le_bytes(first_eight(&secret.derive("key id", &[])));
+    let id = u64::from_le_bytes(first_eight_bytes(&secret.derive("key id", &[])));
     let seed = secret.derive("certificate authority", &[]);
-    let authority_key = KeyPair::try_from([&PKCS8_ED25519_PREFIX[..], &seed].concat())?;
-    let mut authority = CertificateParams::default();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    authority.serial_number = Some(SerialNumber::from(1));
-    authority.distinguished_name = DistinguishedName::new();
-    authority.distinguished_name.push(DnType::CommonName, format!("orbweb {id:016x}"));
-    let mut own = RootCertStore::empty();
-    own.add(authority.self_signed(&authority_key)?.der().clone())?;
-    let issuer = own.subjects().first().map(|subject| subject.as_ref().to_vec());
-    roots.extend(own.roots);
+    let ca_key = KeyPair::try_from([&PKCS8_ED25519_PREFIX[..], &seed].concat())?;
+    let mut ca = CertificateParams::default();
+    ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    ca.serial_number = Some(SerialNumber::from(1));
+    ca.distinguished_name = DistinguishedName::new();
+    ca.distinguished_name.push(DnType::CommonName, format!("orbweb {id:016x}"));
+    let mut own_root = RootCertStore::empty();
+    own_root.add(ca.self_signed(&ca_key)?.der().clone())?;
+    let issuer = own_root.subjects().first().map(|subject| subject.as_ref().to_vec());
+    roots.extend(own_root.roots);
 
     let mut params =
         CertificateParams::new(vec![SERVER_NAME.to_owned(), format!("*.{SERVER_NAME}")])?;
@@ -62,10 +62,10 @@ fn derived_leaf(
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let leaf_key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let leaf = params.signed_by(&leaf_key, &Issuer::new(authority, authority_key))?;
-    let private = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(leaf_key.serialize_der()));
+    let leaf = params.signed_by(&leaf_key, &Issuer::new(ca, ca_key))?;
+    let private_key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(leaf_key.serialize_der()));
     Ok(Leaf {
-        key: certified(vec![leaf.der().clone()], private)?,
+        key: certified_key(vec![leaf.der().clone()], private_key)?,
         server_name: format!("{id:016x}.{SERVER_NAME}"),
         issuer: issuer.unwrap_or_default(),
     })
@@ -75,7 +75,7 @@ fn derived_leaf(
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::CertifiedNode;
+    use super::super::CertIdentity;
     use super::*;
     use crate::protocol::ids::Incarnation;
 
@@ -87,13 +87,13 @@ mod tests {
     fn a_derived_certificate_names_its_node() {
         let mut roots = RootCertStore::empty();
         let leaf = derived_leaf(&Secret::generate(), &node("a"), &mut roots).unwrap();
-        let named = CertifiedNode::read(&leaf.key.cert[0]).unwrap();
-        assert!(named.fits(&node("a")) && !named.fits(&node("b")));
-        assert_eq!(named.incarnation, Some(Incarnation(5 << 100)));
+        let identity = CertIdentity::from_certificate(&leaf.key.cert[0]).unwrap();
+        assert!(identity.matches(&node("a")) && !identity.matches(&node("b")));
+        assert_eq!(identity.incarnation, Some(Incarnation(5 << 100)));
     }
 
     #[test]
-    fn derived_certificates_are_of_one_length_whatever_their_keys() {
+    fn derived_certificates_have_the_same_length_for_all_keys() {
         let secret = Secret::generate();
         let leaf = |_| derived_leaf(&secret, &node("a"), &mut RootCertStore::empty()).unwrap();
         let lengths: BTreeSet<usize> =
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn one_secret_stands_for_one_authority() {
+    fn the_secret_determines_the_ca() {
         let secret = Secret::generate();
         let issuer = |secret: &Secret| {
             derived_leaf(secret, &node("a"), &mut RootCertStore::empty()).unwrap().issuer

@@ -10,43 +10,43 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 use super::keyring::{KeyringKeys, Leaf};
 use super::validity::Validity;
-use super::{CertifiedNode, SERVER_NAME, TlsError, certified};
+use super::{CertIdentity, SERVER_NAME, TlsError, certified_key};
 use crate::identity::OperatorPem;
 use crate::protocol::ids::{Incarnation, NodeId, NodeName};
 
 /// The complaint about a certificate that can't be parsed.
-const DAMAGED: &str = "a certificate in the file is damaged";
+const MALFORMED_CERTIFICATE: &str = "a certificate in the file is damaged";
 
 impl OperatorPem {
     /// Reads the files as links do at their start, and fails where they would. Returns what peers with the same
     /// authorities would hold against the certificate now; `now` is the time since 1970.
     pub fn check(&self, name: &NodeName, now: Duration) -> Result<Option<TlsError>, TlsError> {
         let node = NodeId { name: name.clone(), incarnation: Incarnation(0) };
-        Ok(read(self, &node)?.check(now).err())
+        Ok(load(self, &node)?.check(now).err())
     }
 }
 
 /// Reads this node's certificate, and the authorities whose nodes it lets in. Whether peers would accept the
 /// certificate now is another question: see [`KeyringKeys::check`].
-pub(super) fn read(pem: &OperatorPem, node: &NodeId) -> Result<KeyringKeys, TlsError> {
+pub(super) fn load(pem: &OperatorPem, node: &NodeId) -> Result<KeyringKeys, TlsError> {
     let mut roots = RootCertStore::empty();
-    for authority in certificates("tls.ca", &pem.ca)? {
-        roots.add(authority).map_err(|_| wrong("tls.ca", &DAMAGED))?;
+    for ca in parse_certificates("tls.ca", &pem.ca)? {
+        roots.add(ca).map_err(|_| pem_error("tls.ca", &MALFORMED_CERTIFICATE))?;
     }
-    let chain = certificates("tls.cert", &pem.cert)?;
-    check_form(&chain[0])?;
-    let named = CertifiedNode::read(&chain[0])?;
-    if !named.fits(node) {
-        let certificate = named.to_string();
-        return Err(TlsError::Name { certificate, node: node.name.to_string() });
+    let chain = parse_certificates("tls.cert", &pem.cert)?;
+    check_x509_version(&chain[0])?;
+    let identity = CertIdentity::from_certificate(&chain[0])?;
+    if !identity.matches(node) {
+        let certificate = identity.to_string();
+        return Err(TlsError::NameMismatch { certificate, node: node.name.to_string() });
     }
-    let validity = Validity::of_chain(&chain);
-    let key = certified(chain, read_key(&pem.key)?).map_err(|error| match error {
+    let validity = Validity::from_chain(&chain);
+    let key = certified_key(chain, parse_key(&pem.key)?).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
-            wrong("tls.key", &"this is not the key of the certificate in `tls.cert`")
+            pem_error("tls.key", &"this is not the key of the certificate in `tls.cert`")
         }
-        rustls::Error::InvalidCertificate(_) => wrong("tls.cert", &error),
-        error => wrong("tls.key", &error),
+        rustls::Error::InvalidCertificate(_) => pem_error("tls.cert", &error),
+        error => pem_error("tls.key", &error),
     })?;
     let leaf = Leaf { key, server_name: SERVER_NAME.to_owned(), issuer: Vec::new() };
     Ok(KeyringKeys {
@@ -57,46 +57,46 @@ pub(super) fn read(pem: &OperatorPem, node: &NodeId) -> Result<KeyringKeys, TlsE
     })
 }
 
-fn wrong(setting: &'static str, cause: &dyn fmt::Display) -> TlsError {
+fn pem_error(setting: &'static str, cause: &dyn fmt::Display) -> TlsError {
     TlsError::Pem { setting, cause: cause.to_string() }
 }
 
-fn certificates(
+fn parse_certificates(
     setting: &'static str,
     pem: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let list = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    match list.map_err(|error| wrong(setting, &damage(&error)))? {
-        list if list.is_empty() => Err(wrong(setting, &"no certificate in the file")),
+    match list.map_err(|error| pem_error(setting, &describe_pem_error(&error)))? {
+        list if list.is_empty() => Err(pem_error(setting, &"no certificate in the file")),
         list => Ok(list),
     }
 }
 
 /// TLS takes certificates of version 3 alone. Those that OpenSSL signs without any extension are of version 1.
-fn check_form(own: &CertificateDer<'_>) -> Result<(), TlsError> {
-    match X509Certificate::from_der(own) {
+fn check_x509_version(leaf: &CertificateDer<'_>) -> Result<(), TlsError> {
+    match X509Certificate::from_der(leaf) {
         Ok((_, parsed)) if parsed.version() == X509Version::V3 => Ok(()),
-        Ok(_) => Err(wrong(
+        Ok(_) => Err(pem_error(
             "tls.cert",
             &"the certificate has version 1, and TLS needs version 3: sign it with an extension such as subjectAltName, by `openssl x509 -req -extfile FILE`",
         )),
-        Err(_) => Err(wrong("tls.cert", &DAMAGED)),
+        Err(_) => Err(pem_error("tls.cert", &MALFORMED_CERTIFICATE)),
     }
 }
 
-fn read_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+fn parse_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|error| match error {
-        _ if pem.windows(9).any(|text| text == b"ENCRYPTED") => wrong(
+        _ if pem.windows(9).any(|text| text == b"ENCRYPTED") => pem_error(
             "tls.key",
             &"the key has a password: write one without it, by `openssl pkey -in OLD -out NEW`",
         ),
-        PemError::NoItemsFound => wrong("tls.key", &"no key in the file"),
-        error => wrong("tls.key", &damage(&error)),
+        PemError::NoItemsFound => pem_error("tls.key", &"no key in the file"),
+        error => pem_error("tls.key", &describe_pem_error(&error)),
     })
 }
 
 /// The complaint about a file that isn't whole, such as one that is still being written.
-fn damage(error: &PemError) -> String {
+fn describe_pem_error(error: &PemError) -> String {
     match error {
         PemError::MissingSectionEnd { .. } => {
             "the file ends too early: a line -----END … is missing"
@@ -114,26 +114,26 @@ mod tests {
     use crate::protocol::ids::Incarnation;
 
     #[test]
-    fn files_that_hold_no_certificate_are_named() {
+    fn the_error_names_the_file_without_a_certificate() {
         let pem = OperatorPem { ca: b"nothing".to_vec(), cert: vec![], key: vec![] };
         let node = NodeId { name: "a".parse().unwrap(), incarnation: Incarnation(1) };
-        let Err(error) = read(&pem, &node) else { panic!("accepted") };
+        let Err(error) = load(&pem, &node) else { panic!("accepted") };
         assert_eq!(error.to_string(), "`tls.ca`: no certificate in the file");
     }
 
     #[test]
-    fn damaged_and_locked_files_are_told_in_plain_words() {
-        let whole = "-----BEGIN PRIVATE KEY-----\nMC4CAQ==\n-----END PRIVATE KEY-----\n";
-        for (key, said) in [
-            (whole.replace("PRIVATE", "ENCRYPTED PRIVATE"), "the key has a password: "),
-            (whole.replace("MC4C", "Proc-Type: 4,ENCRYPTED\n\nMC4C"), "the key has a password: "),
-            (whole[..40].to_owned(), "the file ends too early"),
-            (whole[..20].to_owned(), "a line -----BEGIN … is damaged"),
-            (whole.replace("MC4C", "M"), "the text between -----BEGIN …"),
+    fn malformed_and_encrypted_keys_have_clear_errors() {
+        let valid = "-----BEGIN PRIVATE KEY-----\nMC4CAQ==\n-----END PRIVATE KEY-----\n";
+        for (key, expected) in [
+            (valid.replace("PRIVATE", "ENCRYPTED PRIVATE"), "the key has a password: "),
+            (valid.replace("MC4C", "Proc-Type: 4,ENCRYPTED\n\nMC4C"), "the key has a password: "),
+            (valid[..40].to_owned(), "the file ends too early"),
+            (valid[..20].to_owned(), "a line -----BEGIN … is damaged"),
+            (valid.replace("MC4C", "M"), "the text between -----BEGIN …"),
             (String::new(), "no key in the file"),
         ] {
-            let error = read_key(key.as_bytes()).expect_err("no key").to_string();
-            assert!(error.starts_with(&format!("`tls.key`: {said}")), "{error}");
+            let error = parse_key(key.as_bytes()).expect_err("no key").to_string();
+            assert!(error.starts_with(&format!("`tls.key`: {expected}")), "{error}");
         }
     }
 }

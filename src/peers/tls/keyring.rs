@@ -12,14 +12,14 @@ use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, SignatureScheme};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::fault::CertFault;
+use super::cert_error::CertError;
 use super::validity::Validity;
 use super::{TlsError, provider};
 use crate::identity::OperatorPem;
-use crate::protocol::time::{WallClock, wall};
+use crate::protocol::time::{WallClock, wall_time};
 
 /// The complaint about an authority's certificate in the place of a node's.
-const OF_AUTHORITY: &str =
+const CA_AS_LEAF: &str =
     "the certificate is that of an authority (CA:TRUE): let the authority sign one for the node";
 
 /// See the module. Clones are one keyring, and it belongs to one node.
@@ -76,7 +76,7 @@ impl Keyring {
 
     /// Takes new keys instead of the present ones, unless they fail the check that the present ones pass. Files
     /// that fail may be half written, or be for a later time.
-    pub(super) fn exchange(&self, keys: KeyringKeys) -> Result<(), TlsError> {
+    pub(super) fn try_replace(&self, keys: KeyringKeys) -> Result<(), TlsError> {
         let now = self.now();
         match keys.check(now) {
             Err(error) if self.keys().check(now).is_ok() => Err(error),
@@ -91,7 +91,7 @@ impl Keyring {
 impl Default for Keyring {
     /// With the clock of the machine.
     fn default() -> Self {
-        Self::new(wall)
+        Self::new(wall_time)
     }
 }
 
@@ -102,8 +102,8 @@ impl fmt::Debug for Keyring {
 }
 
 impl KeyringKeys {
-    fn pick(&self, wanted: impl Fn(&Leaf) -> bool) -> Option<Arc<CertifiedKey>> {
-        let leaf = self.leaves.iter().find(|leaf| wanted(leaf)).or(self.leaves.first());
+    fn select(&self, is_requested: impl Fn(&Leaf) -> bool) -> Option<Arc<CertifiedKey>> {
+        let leaf = self.leaves.iter().find(|leaf| is_requested(leaf)).or(self.leaves.first());
         leaf.map(|leaf| leaf.key.clone())
     }
 
@@ -127,21 +127,23 @@ impl KeyringKeys {
     /// Checks this node's own certificates as a peer with the same authorities would.
     pub(super) fn check(&self, now: Duration) -> Result<(), TlsError> {
         for leaf in &self.leaves {
-            let Some((own, intermediates)) = leaf.key.cert.split_first() else { continue };
-            self.verify(own, intermediates, now).map_err(|error| match CertFault::of(&error) {
-                Some(fault) => TlsError::Unfit(fault),
-                None if is_authority(own) => {
-                    TlsError::Pem { setting: "tls.cert", cause: OF_AUTHORITY.to_owned() }
-                }
-                None => error.into(),
-            })?;
+            let Some((leaf_cert, intermediates)) = leaf.key.cert.split_first() else { continue };
+            self.verify(leaf_cert, intermediates, now).map_err(
+                |error| match CertError::from_rustls(&error) {
+                    Some(cert_error) => TlsError::InvalidCertificate(cert_error),
+                    None if is_ca(leaf_cert) => {
+                        TlsError::Pem { setting: "tls.cert", cause: CA_AS_LEAF.to_owned() }
+                    }
+                    None => error.into(),
+                },
+            )?;
         }
         Ok(())
     }
 }
 
 /// Whether a certificate is one for signing others. `openssl req -x509` makes such ones.
-fn is_authority(certificate: &CertificateDer<'_>) -> bool {
+fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
     parsed.is_ca()
 }
@@ -149,13 +151,13 @@ fn is_authority(certificate: &CertificateDer<'_>) -> bool {
 impl ResolvesServerCert for Keyring {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name()?;
-        self.keys.load().pick(|leaf| leaf.server_name == name)
+        self.keys.load().select(|leaf| leaf.server_name == name)
     }
 }
 
 impl ResolvesClientCert for Keyring {
     fn resolve(&self, hints: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.keys.load().pick(|leaf| hints.iter().any(|hint| *hint == leaf.issuer))
+        self.keys.load().select(|leaf| hints.iter().any(|hint| *hint == leaf.issuer))
     }
 
     fn has_certs(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Exchanges the certificates of a running node, and warns of their end. The caller reads the files.
 use std::fmt;
 
-use super::validity::{Reminder, Trouble, Validity, ending};
+use super::validity::{CertWarning, Validity, WarningThrottle, expiring_soon};
 use super::{Date, Keyring, TlsError, files};
 use crate::Peers;
 use crate::identity::OperatorPem;
@@ -17,11 +17,11 @@ pub enum Renewal {
     /// New links use what they hold now.
     Renewed {
         /// Whether this node's certificate or its key is another.
-        certificate: bool,
+        certificate_changed: bool,
         /// Whether the authorities are others.
-        authorities: bool,
+        cas_changed: bool,
         /// The end of this node's certificate.
-        until: Date,
+        expires_at: Date,
     },
 }
 
@@ -29,13 +29,13 @@ impl fmt::Display for Renewal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Unchanged => f.write_str("the certificate files are unchanged"),
-            Self::Renewed { certificate, authorities, until } => {
-                f.write_str(match (certificate, authorities) {
+            Self::Renewed { certificate_changed, cas_changed, expires_at } => {
+                f.write_str(match (certificate_changed, cas_changed) {
                     (true, true) => "new certificate and authorities",
                     (true, false) => "new certificate",
                     (false, _) => "new authorities",
                 })?;
-                write!(f, "; the certificate is valid until {until}")
+                write!(f, "; the certificate is valid until {expires_at}")
             }
         }
     }
@@ -45,41 +45,43 @@ impl Peers {
     /// From now on, shows the certificate in these files to peers, and lets in nodes of the authorities in them.
     /// Links that stand stay. After an error, the node goes on with the certificate and authorities that it has.
     pub fn renew_certificates(&self, pem: &OperatorPem) -> Result<Renewal, TlsError> {
-        let before = self.keyring().keys();
-        let Some(old) = before.files.as_ref().filter(|old| *old != pem) else {
+        let current = self.keyring().keys();
+        let Some(old) = current.files.as_ref().filter(|old| *old != pem) else {
             return Ok(Renewal::Unchanged);
         };
-        let keys = files::read(pem, &self.mesh.config.node)?;
+        let keys = files::load(pem, &self.mesh.config.node)?;
         let renewal = Renewal::Renewed {
-            certificate: old.cert != pem.cert || old.key != pem.key,
-            authorities: old.ca != pem.ca,
-            until: keys.validity.first().map_or(Date(0), |own| own.until),
+            certificate_changed: old.cert != pem.cert || old.key != pem.key,
+            cas_changed: old.ca != pem.ca,
+            expires_at: keys.validity.first().map_or(Date(0), |leaf| leaf.not_after),
         };
-        self.keyring().exchange(keys)?;
+        self.keyring().try_replace(keys)?;
         tracing::info!(target: LOG, change = %renewal, "certificate.renewed");
         Ok(renewal)
     }
 
     /// The certificates that come from files and go to peers, each with the seconds until its end. They are
     /// negative after it.
-    pub fn certificates(&self) -> Vec<(&'static str, i64)> {
+    pub fn certificate_expiries(&self) -> Vec<(&'static str, i64)> {
         let (keys, now) = (self.keyring().keys(), self.keyring().now());
-        let left = |validity: &Validity| (validity.certificate, validity.seconds_left(now));
-        keys.validity.iter().map(left).collect()
+        let remaining = |validity: &Validity| (validity.certificate, validity.seconds_left(now));
+        keys.validity.iter().map(remaining).collect()
     }
 
     /// Warns in the log, once a day, if peers refuse this node's certificate or if it ends soon.
-    pub fn check_certificates(&self, reminder: &mut Reminder) {
+    pub fn check_certificates(&self, throttle: &mut WarningThrottle) {
         let (keys, now) = (self.keyring().keys(), self.keyring().now());
-        let (unfit, ending) = (keys.check(now).err(), ending(&keys.validity, now));
-        let soon = ending.map(|_| Trouble::Ending);
-        if !reminder.due(unfit.as_ref().map(|_| Trouble::Unfit).or(soon), now) {
+        let (invalid, first_expiring) = (keys.check(now).err(), expiring_soon(&keys.validity, now));
+        let expiry_warning = first_expiring.map(|_| CertWarning::Expiring);
+        if !throttle
+            .should_warn(invalid.as_ref().map(|_| CertWarning::Invalid).or(expiry_warning), now)
+        {
             return;
         }
-        if let Some(error) = unfit {
+        if let Some(error) = invalid {
             tracing::error!(target: LOG, %error, "certificate.unfit");
-        } else if let Some(Validity { certificate, until, .. }) = ending {
-            tracing::warn!(target: LOG, certificate, %until, "certificate.ending");
+        } else if let Some(Validity { certificate, not_after: expires_at, .. }) = first_expiring {
+            tracing::warn!(target: LOG, certificate, until = %expires_at, "certificate.ending");
         }
     }
 

@@ -1,6 +1,6 @@
 //! Nodes with certificates of an operator's authority: what is let in, renewals, and what refusals say. The
 //! tests set the clock, so nothing waits for a certificate to end.
-mod authority;
+mod ca;
 mod refusals;
 mod renewal;
 
@@ -16,14 +16,14 @@ use tracing::subscriber::DefaultGuard;
 
 use super::{Keyring, Renewal};
 use crate::identity::{NodeCredentials, OperatorPem, Secret};
-use crate::protocol::contact::Target;
 use crate::protocol::ids::NodeId;
 use crate::protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN, Refusal};
+use crate::protocol::reachability::DialTarget;
 use crate::{GossipQueues, PeerEvent, Peers, PeersConfig, udp};
-use authority::Authority;
+use ca::TestCa;
 
 /// Longer than anything here takes on [`crate::stepped_clock`].
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const DAY: u64 = 24 * 60 * 60;
 
 thread_local! {
@@ -72,17 +72,17 @@ fn start(name: &str, secret: &Secret, files: Option<&OperatorPem>) -> Node {
 
 impl Node {
     fn dial(&self, other: &Node) {
-        self.peers.set_targets(vec![Target { id: None, address: other.address }]);
+        self.peers.set_targets(vec![DialTarget { id: None, address: other.address }]);
     }
 
-    async fn linked_with(&self, other: &Node) {
+    async fn wait_for_link(&self, other: &Node) {
         let mut linked = self.peers.linked();
         let linked = linked.wait_for(|linked| linked.contains(&other.id));
-        timeout(PATIENCE, linked).await.expect("a link in time").expect("a node that lives");
+        timeout(TEST_TIMEOUT, linked).await.expect("a link in time").expect("a node that lives");
     }
 
     /// Waits for a refusal of a dial of this node's, by whichever of the two.
-    async fn refused(&mut self) -> Refusal {
+    async fn wait_for_refusal(&mut self) -> Refusal {
         let refused = async {
             loop {
                 if let Some(PeerEvent::Refused { reason, .. }) = self.events.recv().await {
@@ -90,7 +90,7 @@ impl Node {
                 }
             }
         };
-        timeout(PATIENCE, refused).await.expect("a refusal in time")
+        timeout(TEST_TIMEOUT, refused).await.expect("a refusal in time")
     }
 }
 
@@ -99,7 +99,7 @@ impl Node {
 struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
-    fn record() -> (Self, DefaultGuard) {
+    fn capture() -> (Self, DefaultGuard) {
         let log = Self::default();
         let writer = log.clone();
         let subscriber =
@@ -108,20 +108,20 @@ impl Log {
     }
 
     /// Waits for a line with all these words.
-    async fn line(&self, words: &[&str]) {
+    async fn wait_for_line(&self, needles: &[&str]) {
         let written = async {
-            while self.count(words) == 0 {
+            while self.count(needles) == 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         let text = || String::from_utf8_lossy(&self.0.lock().unwrap()).into_owned();
-        assert!(timeout(PATIENCE, written).await.is_ok(), "no {words:?} in\n{}", text());
+        assert!(timeout(TEST_TIMEOUT, written).await.is_ok(), "no {needles:?} in\n{}", text());
     }
 
-    fn count(&self, words: &[&str]) -> usize {
+    fn count(&self, needles: &[&str]) -> usize {
         let log = self.0.lock().unwrap();
         let text = String::from_utf8_lossy(&log);
-        text.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
+        text.lines().filter(|line| needles.iter().all(|needle| line.contains(needle))).count()
     }
 }
 

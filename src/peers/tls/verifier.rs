@@ -8,7 +8,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::fault::CertFault;
+use super::cert_error::CertError;
 use super::keyring::Keyring;
 use super::provider;
 
@@ -38,20 +38,20 @@ impl ServerCertVerifier for PeerVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = provider().signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, &algorithms)
+        verify_tls12_signature(message, certificate, signature, &algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = provider().signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signed, &algorithms)
+        verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -74,12 +74,14 @@ impl ClientCertVerifier for PeerVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let (keys, now) = (self.keyring.keys(), self.keyring.now());
         match keys.verify(certificate, intermediates, now) {
-            Err(error) if CertFault::of(&error) == Some(CertFault::Usage) => {
+            Err(error) if CertError::from_rustls(&error) == Some(CertError::KeyUsage) => {
                 let roots = keys.roots.clone();
-                let clients = WebPkiClientVerifier::builder_with_provider(roots, provider());
-                let clients = clients.build().map_err(|e| Error::General(e.to_string()))?;
+                let client_verifier =
+                    WebPkiClientVerifier::builder_with_provider(roots, provider());
+                let client_verifier =
+                    client_verifier.build().map_err(|e| Error::General(e.to_string()))?;
                 let now = UnixTime::since_unix_epoch(now);
-                clients.verify_client_cert(certificate, intermediates, now)
+                client_verifier.verify_client_cert(certificate, intermediates, now)
             }
             checked => checked.map(|()| ClientCertVerified::assertion()),
         }
@@ -89,18 +91,18 @@ impl ClientCertVerifier for PeerVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        ServerCertVerifier::verify_tls12_signature(self, message, certificate, signed)
+        ServerCertVerifier::verify_tls12_signature(self, message, certificate, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        ServerCertVerifier::verify_tls13_signature(self, message, certificate, signed)
+        ServerCertVerifier::verify_tls13_signature(self, message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,25 +1,28 @@
 //! `COMMAND` and its subcommands: the table, as clients ask for it.
-use super::{COMMANDS, CommandKind, RedisCommand, find_row};
+use super::{COMMANDS, CommandKind, RedisCommand, find_by_full_name};
+use crate::redis::cluster_wide::ClusterWideCommand;
 use crate::redis::resp::Resp;
 use crate::redis::session::RedisSession;
-use crate::redis::surveys::RedisSurvey;
 
-fn without_subcommands() -> impl Iterator<Item = &'static RedisCommand> {
+fn top_level_commands() -> impl Iterator<Item = &'static RedisCommand> {
     COMMANDS.iter().filter(|command| !command.is_subcommand())
 }
 
-pub(super) fn info(_: &mut RedisSession, words: &[&[u8]]) -> Result<Resp, Resp> {
-    Ok(Resp::Array(match words {
-        [_] | [_, _] => without_subcommands().map(described).collect(),
-        _ if words.len() > 2 + 4 * COMMANDS.len() => {
-            return Err(Resp::fixed_error("ERR too many names; COMMAND alone describes all"));
+pub(super) fn info(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+    Ok(Resp::Array(match args {
+        [_] | [_, _] => top_level_commands().map(describe_command).collect(),
+        _ if args.len() > 2 + 4 * COMMANDS.len() => {
+            return Err(Resp::static_error("ERR too many names; COMMAND alone describes all"));
         }
-        _ => words[2..].iter().map(|name| find_row(name).map_or(Resp::Nil, described)).collect(),
+        _ => args[2..]
+            .iter()
+            .map(|name| find_by_full_name(name).map_or(Resp::Nil, describe_command))
+            .collect(),
     }))
 }
 
 pub(super) fn count(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
-    Ok(Resp::count(without_subcommands().count()))
+    Ok(Resp::count(top_level_commands().count()))
 }
 
 pub(super) fn list(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
@@ -31,14 +34,16 @@ pub(super) fn docs(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     Ok(Resp::Map(Vec::new()))
 }
 
-fn described(command: &RedisCommand) -> Resp {
+fn describe_command(command: &RedisCommand) -> Resp {
     let flag = match command.kind {
-        CommandKind::Write(_) | CommandKind::Survey(RedisSurvey::Flush { .. }) => Some("write"),
-        CommandKind::Read(_) | CommandKind::Survey(_) => Some("readonly"),
+        CommandKind::Write(_) | CommandKind::ClusterWide(ClusterWideCommand::Flush { .. }) => {
+            Some("write")
+        }
+        CommandKind::Read(_) | CommandKind::ClusterWide(_) => Some("readonly"),
         CommandKind::Publish(_) | CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_) => {
             Some("pubsub")
         }
-        CommandKind::Greeting(_) => Some("no_auth"),
+        CommandKind::NoAuth(_) => Some("no_auth"),
         _ => None,
     };
     let (keys, number) = (command.keys, |number: i8| Resp::Integer(number.into()));
@@ -47,6 +52,6 @@ fn described(command: &RedisCommand) -> Resp {
     fields.extend([keys.first, keys.last, keys.step].map(number));
     // Categories of rights, tips, and further descriptions of keys.
     fields.extend(vec![Resp::Set(Vec::new()); 3]);
-    fields.push(Resp::Array(command.subcommands().map(described).collect()));
+    fields.push(Resp::Array(command.subcommands().map(describe_command).collect()));
     Resp::Array(fields)
 }

@@ -1,28 +1,33 @@
 //! The table of all commands.
 use super::CommandKind::{
-    self, Family, Greeting, Local, Publish, Read, Script, Subscribe, Survey, Transaction,
+    self, ClusterWide, Container, Local, NoAuth, Publish, Read, Script, Subscribe, Transaction,
     Unsubscribe, Write,
 };
-use super::{KeyPlaces, RedisCommand, describe, unknown_subcommand};
+use super::{KeyPositions, RedisCommand, describe, unknown_subcommand};
 use crate::bus::BusSpace::{Redis, RedisSharded};
-use crate::redis::pubsub::TopicFamily;
-use crate::redis::surveys::RedisSurvey;
-use crate::redis::transaction::{self, TransactionVerb};
+use crate::redis::cluster_wide::ClusterWideCommand;
+use crate::redis::pubsub::PubSubType;
+use crate::redis::transaction::{self, TransactionCommand};
 use crate::redis::values::expiry::{self, EX, EXAT, PX, PXAT};
-use crate::redis::values::{moves, strings};
-use crate::redis::{client, greeting, info, sentinel};
+use crate::redis::values::{keyspace, strings};
+use crate::redis::{client, connection_commands, info, sentinel};
 
-const NO_KEY: KeyPlaces = KeyPlaces { first: 0, last: 0, step: 0 };
-const ONE: KeyPlaces = KeyPlaces { first: 1, last: 1, step: 1 };
-const TWO: KeyPlaces = KeyPlaces { first: 1, last: 2, step: 1 };
-const ALL: KeyPlaces = KeyPlaces { first: 1, last: -1, step: 1 };
-const PAIRS: KeyPlaces = KeyPlaces { first: 1, last: -1, step: 2 };
+const NO_KEY: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
+const ONE: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
+const TWO: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
+const ALL: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
-const fn keyed(name: &'static str, arity: i8, keys: KeyPlaces, kind: CommandKind) -> RedisCommand {
+const fn keyed(
+    name: &'static str,
+    arity: i8,
+    keys: KeyPositions,
+    kind: CommandKind,
+) -> RedisCommand {
     RedisCommand { name, arity, kind, keys }
 }
 
-const fn row(name: &'static str, arity: i8, kind: CommandKind) -> RedisCommand {
+const fn keyless(name: &'static str, arity: i8, kind: CommandKind) -> RedisCommand {
     keyed(name, arity, NO_KEY, kind)
 }
 
@@ -60,89 +65,89 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyed("pexpireat", -3, ONE, Write(|call| expiry::expire(call, PXAT))),
     keyed("persist", 2, ONE, Write(expiry::persist)),
     // Keys
-    keyed("exists", -2, ALL, Read(moves::exists)),
-    keyed("touch", -2, ALL, Read(moves::exists)),
-    keyed("type", 2, ONE, Read(moves::type_of)),
-    keyed("del", -2, ALL, Write(moves::del)),
-    keyed("unlink", -2, ALL, Write(moves::del)),
-    keyed("rename", 3, TWO, Write(|call| moves::rename(call, true))),
-    keyed("renamenx", 3, TWO, Write(|call| moves::rename(call, false))),
-    keyed("copy", -3, TWO, Write(moves::copy)),
-    keyed("move", 3, ONE, Write(moves::move_to)),
+    keyed("exists", -2, ALL, Read(keyspace::exists)),
+    keyed("touch", -2, ALL, Read(keyspace::exists)),
+    keyed("type", 2, ONE, Read(keyspace::type_of)),
+    keyed("del", -2, ALL, Write(keyspace::del)),
+    keyed("unlink", -2, ALL, Write(keyspace::del)),
+    keyed("rename", 3, TWO, Write(|call| keyspace::rename(call, true))),
+    keyed("renamenx", 3, TWO, Write(|call| keyspace::rename(call, false))),
+    keyed("copy", -3, TWO, Write(keyspace::copy)),
+    keyed("move", 3, ONE, Write(keyspace::move_to)),
     // Databases
-    row("select", 2, Local(greeting::select)),
-    row("scan", -2, Survey(RedisSurvey::Scan)),
-    row("keys", 2, Survey(RedisSurvey::Keys)),
-    row("dbsize", 1, Survey(RedisSurvey::Size)),
-    row("flushdb", -1, Survey(RedisSurvey::Flush { all: false })),
-    row("flushall", -1, Survey(RedisSurvey::Flush { all: true })),
+    keyless("select", 2, Local(connection_commands::select)),
+    keyless("scan", -2, ClusterWide(ClusterWideCommand::Scan)),
+    keyless("keys", 2, ClusterWide(ClusterWideCommand::Keys)),
+    keyless("dbsize", 1, ClusterWide(ClusterWideCommand::DbSize)),
+    keyless("flushdb", -1, ClusterWide(ClusterWideCommand::Flush { all: false })),
+    keyless("flushall", -1, ClusterWide(ClusterWideCommand::Flush { all: true })),
     // Transactions
-    row("multi", 1, Transaction(TransactionVerb::Multi)),
-    row("exec", 1, Transaction(TransactionVerb::Exec)),
-    row("discard", 1, Transaction(TransactionVerb::Discard)),
-    keyed("watch", -2, ALL, Transaction(TransactionVerb::Watch)),
-    row("unwatch", 1, Local(transaction::unwatch)),
+    keyless("multi", 1, Transaction(TransactionCommand::Multi)),
+    keyless("exec", 1, Transaction(TransactionCommand::Exec)),
+    keyless("discard", 1, Transaction(TransactionCommand::Discard)),
+    keyed("watch", -2, ALL, Transaction(TransactionCommand::Watch)),
+    keyless("unwatch", 1, Local(transaction::unwatch)),
     // Scripts
-    row("eval", -3, Script),
-    row("evalsha", -3, Script),
-    row("eval_ro", -3, Script),
-    row("evalsha_ro", -3, Script),
-    row("script", -2, Family),
-    row("script|load", 3, Script),
-    row("script|exists", -3, Script),
-    row("script|flush", -2, Script),
-    row("script|kill", 2, Script),
+    keyless("eval", -3, Script),
+    keyless("evalsha", -3, Script),
+    keyless("eval_ro", -3, Script),
+    keyless("evalsha_ro", -3, Script),
+    keyless("script", -2, Container),
+    keyless("script|load", 3, Script),
+    keyless("script|exists", -3, Script),
+    keyless("script|flush", -2, Script),
+    keyless("script|kill", 2, Script),
     // Messages
-    row("publish", 3, Publish(Redis)),
-    row("spublish", 3, Publish(RedisSharded)),
-    row("subscribe", -2, Subscribe(TopicFamily::Channels)),
-    row("psubscribe", -2, Subscribe(TopicFamily::Patterns)),
-    row("ssubscribe", -2, Subscribe(TopicFamily::Sharded)),
-    row("unsubscribe", -1, Unsubscribe(TopicFamily::Channels)),
-    row("punsubscribe", -1, Unsubscribe(TopicFamily::Patterns)),
-    row("sunsubscribe", -1, Unsubscribe(TopicFamily::Sharded)),
-    row("pubsub", -2, Family),
-    row("pubsub|channels", -2, Survey(RedisSurvey::Channels(Redis))),
-    row("pubsub|shardchannels", -2, Survey(RedisSurvey::Channels(RedisSharded))),
-    row("pubsub|numsub", -2, Survey(RedisSurvey::Subscribers(Redis))),
-    row("pubsub|shardnumsub", -2, Survey(RedisSurvey::Subscribers(RedisSharded))),
-    row("pubsub|numpat", 2, Survey(RedisSurvey::Patterns)),
+    keyless("publish", 3, Publish(Redis)),
+    keyless("spublish", 3, Publish(RedisSharded)),
+    keyless("subscribe", -2, Subscribe(PubSubType::Channels)),
+    keyless("psubscribe", -2, Subscribe(PubSubType::Patterns)),
+    keyless("ssubscribe", -2, Subscribe(PubSubType::Sharded)),
+    keyless("unsubscribe", -1, Unsubscribe(PubSubType::Channels)),
+    keyless("punsubscribe", -1, Unsubscribe(PubSubType::Patterns)),
+    keyless("sunsubscribe", -1, Unsubscribe(PubSubType::Sharded)),
+    keyless("pubsub", -2, Container),
+    keyless("pubsub|channels", -2, ClusterWide(ClusterWideCommand::Channels(Redis))),
+    keyless("pubsub|shardchannels", -2, ClusterWide(ClusterWideCommand::Channels(RedisSharded))),
+    keyless("pubsub|numsub", -2, ClusterWide(ClusterWideCommand::NumSub(Redis))),
+    keyless("pubsub|shardnumsub", -2, ClusterWide(ClusterWideCommand::NumSub(RedisSharded))),
+    keyless("pubsub|numpat", 2, ClusterWide(ClusterWideCommand::NumPat)),
     // The connection
-    row("hello", -1, Greeting(greeting::hello)),
-    row("auth", -2, Greeting(greeting::auth)),
-    row("quit", -1, Greeting(greeting::quit)),
-    row("reset", 1, Greeting(greeting::reset)),
-    row("ping", -1, Local(greeting::ping)),
-    row("echo", 2, Local(greeting::echo)),
-    row("client", -2, Family),
-    row("client|id", 2, Local(client::id)),
-    row("client|getname", 2, Local(client::getname)),
-    row("client|setname", 3, Local(client::setname)),
-    row("client|setinfo", 4, Local(client::setinfo)),
-    row("client|info", 2, Local(client::info)),
-    row("client|list", -2, Local(client::list)),
-    row("client|no-evict", 3, Local(client::switch)),
-    row("client|no-touch", 3, Local(client::switch)),
+    keyless("hello", -1, NoAuth(connection_commands::hello)),
+    keyless("auth", -2, NoAuth(connection_commands::auth)),
+    keyless("quit", -1, NoAuth(connection_commands::quit)),
+    keyless("reset", 1, NoAuth(connection_commands::reset)),
+    keyless("ping", -1, Local(connection_commands::ping)),
+    keyless("echo", 2, Local(connection_commands::echo)),
+    keyless("client", -2, Container),
+    keyless("client|id", 2, Local(client::id)),
+    keyless("client|getname", 2, Local(client::getname)),
+    keyless("client|setname", 3, Local(client::setname)),
+    keyless("client|setinfo", 4, Local(client::setinfo)),
+    keyless("client|info", 2, Local(client::info)),
+    keyless("client|list", -2, Local(client::list)),
+    keyless("client|no-evict", 3, Local(client::ignore_flag)),
+    keyless("client|no-touch", 3, Local(client::ignore_flag)),
     // Libraries try it on each connection and expect this error, so operators needn't hear of it.
-    row("client|maint_notifications", -2, Local(|_, words| Err(unknown_subcommand(words)))),
+    keyless("client|maint_notifications", -2, Local(|_, args| Err(unknown_subcommand(args)))),
     // The node
-    row("info", -1, Local(info::info)),
-    row("time", 1, Local(info::time)),
-    row("role", 1, Local(info::role)),
-    row("wait", 3, Local(info::wait)),
-    row("cluster", -2, Local(info::cluster)),
-    row("config", -2, Family),
-    row("config|get", -3, Local(info::config_get)),
-    row("command", -1, Local(describe::info)),
-    row("command|info", -2, Local(describe::info)),
-    row("command|count", 2, Local(describe::count)),
-    row("command|list", 2, Local(describe::list)),
-    row("command|docs", -2, Local(describe::docs)),
-    row("sentinel", -2, Family),
-    row("sentinel|get-master-addr-by-name", 3, Local(sentinel::address)),
-    row("sentinel|master", 3, Local(sentinel::master)),
-    row("sentinel|masters", 2, Local(sentinel::masters)),
-    row("sentinel|sentinels", 3, Local(sentinel::sentinels)),
-    row("sentinel|replicas", 3, Local(sentinel::replicas)),
-    row("sentinel|slaves", 3, Local(sentinel::replicas)),
+    keyless("info", -1, Local(info::info)),
+    keyless("time", 1, Local(info::time)),
+    keyless("role", 1, Local(info::role)),
+    keyless("wait", 3, Local(info::wait)),
+    keyless("cluster", -2, Local(info::cluster)),
+    keyless("config", -2, Container),
+    keyless("config|get", -3, Local(info::config_get)),
+    keyless("command", -1, Local(describe::info)),
+    keyless("command|info", -2, Local(describe::info)),
+    keyless("command|count", 2, Local(describe::count)),
+    keyless("command|list", 2, Local(describe::list)),
+    keyless("command|docs", -2, Local(describe::docs)),
+    keyless("sentinel", -2, Container),
+    keyless("sentinel|get-master-addr-by-name", 3, Local(sentinel::get_master_addr_by_name)),
+    keyless("sentinel|master", 3, Local(sentinel::master)),
+    keyless("sentinel|masters", 2, Local(sentinel::masters)),
+    keyless("sentinel|sentinels", 3, Local(sentinel::sentinels)),
+    keyless("sentinel|replicas", 3, Local(sentinel::replicas)),
+    keyless("sentinel|slaves", 3, Local(sentinel::replicas)),
 ];

@@ -2,43 +2,44 @@
 //! spaces in it.
 use std::ops::Range;
 
-use super::RespFault;
+use super::ProtocolError;
 
 /// Finds the words of a line. It writes each word without its quotes and escapes over the place where it stood.
-pub(super) fn split(line: &mut [u8], words: &mut Vec<Range<usize>>) -> Result<(), RespFault> {
-    let mut at = 0;
+pub(super) fn split(line: &mut [u8], args: &mut Vec<Range<usize>>) -> Result<(), ProtocolError> {
+    let mut pos = 0;
     loop {
-        at += line[at..].iter().take_while(|byte| byte.is_ascii_whitespace()).count();
-        if at == line.len() {
+        pos += line[pos..].iter().take_while(|byte| byte.is_ascii_whitespace()).count();
+        if pos == line.len() {
             return Ok(());
         }
-        words.push(read_word(line, &mut at)?);
+        args.push(read_arg(line, &mut pos)?);
     }
 }
 
-fn read_word(line: &mut [u8], at: &mut usize) -> Result<Range<usize>, RespFault> {
-    let mut word = *at..*at;
-    while line.get(*at).is_some_and(|byte| !byte.is_ascii_whitespace() && !b"\"'".contains(byte)) {
-        *at += 1;
+fn read_arg(line: &mut [u8], pos: &mut usize) -> Result<Range<usize>, ProtocolError> {
+    let mut arg = *pos..*pos;
+    while line.get(*pos).is_some_and(|byte| !byte.is_ascii_whitespace() && !b"\"'".contains(byte)) {
+        *pos += 1;
     }
-    word.end = *at;
-    let Some(&quote @ (b'"' | b'\'')) = line.get(*at) else { return Ok(word) };
-    *at += 1;
-    while line.get(*at) != Some(&quote) {
-        let (byte, length) = unescaped(&line[*at..], quote).ok_or(RespFault::Quotes)?;
-        line[word.end] = byte;
-        word.end += 1;
-        *at += length;
+    arg.end = *pos;
+    let Some(&quote @ (b'"' | b'\'')) = line.get(*pos) else { return Ok(arg) };
+    *pos += 1;
+    while line.get(*pos) != Some(&quote) {
+        let (byte, length) =
+            unescape(&line[*pos..], quote).ok_or(ProtocolError::UnbalancedQuotes)?;
+        line[arg.end] = byte;
+        arg.end += 1;
+        *pos += length;
     }
-    *at += 1;
-    match line.get(*at) {
-        Some(next) if !next.is_ascii_whitespace() => Err(RespFault::Quotes),
-        _ => Ok(word),
+    *pos += 1;
+    match line.get(*pos) {
+        Some(next) if !next.is_ascii_whitespace() => Err(ProtocolError::UnbalancedQuotes),
+        _ => Ok(arg),
     }
 }
 
 /// The byte with which a text between quotes begins, and how many bytes stand for it.
-fn unescaped(text: &[u8], quote: u8) -> Option<(u8, usize)> {
+fn unescape(text: &[u8], quote: u8) -> Option<(u8, usize)> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     if let (b'"', [b'\\', b'x', high, low, ..]) = (quote, text)
         && let (Some(high), Some(low)) = (digit(high), digit(low))

@@ -6,25 +6,25 @@ use bytes::{Buf as _, BytesMut};
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use super::{inline, integer};
+use super::{inline, parse_integer};
 
 /// Longest request that is a line of text, as in Redis.
-const LINE_BYTES_MAX: usize = 64 << 10;
+const INLINE_BYTES_MAX: usize = 64 << 10;
 /// Longest line that tells a count or a length.
 const HEADER_BYTES_MAX: usize = 32;
 /// Redis takes a longer word for a fault of the protocol. A shorter one that is too long is skipped.
-const WORD_BYTES_MAX: i64 = 512 << 20;
+const BULK_BYTES_MAX: i64 = 512 << 20;
 /// The list of words keeps room for so many between requests.
-const WORDS_KEPT: usize = 64;
+const RETAINED_ARGS_CAPACITY: usize = 64;
 
 /// The words of a request: the name of the command, then its arguments.
-pub type Words<'a> = SmallVec<[&'a [u8]; 8]>;
+pub type Args<'a> = SmallVec<[&'a [u8]; 8]>;
 
 /// How large a request may be.
 #[derive(Clone, Copy, Debug)]
 pub struct RespLimits {
     /// The number of its words.
-    pub words_max: usize,
+    pub args_max: usize,
     /// Its bytes on the wire.
     pub bytes_max: usize,
 }
@@ -33,51 +33,51 @@ pub struct RespLimits {
 #[derive(PartialEq, Eq, Debug)]
 pub enum RespRequest<'a> {
     /// A command, with at least one word.
-    Command(Words<'a>),
+    Command(Args<'a>),
     /// A request beyond the limits. It was skipped, so the connection can go on.
     TooLarge,
 }
 
 /// The client doesn't speak RESP. Nobody can tell where its next request begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum RespFault {
+pub enum ProtocolError {
     /// The number of words is no number, or too large.
     #[error("invalid multibulk length")]
-    Count,
+    MultibulkLength,
     /// The same for the length of a word.
     #[error("invalid bulk length")]
-    Length,
+    BulkLength,
     /// A word begins with another byte than `$`.
     #[error("expected '$', got '{}'", char::from(*.0))]
-    Mark(u8),
+    UnexpectedType(u8),
     /// A word is longer than its length says.
     #[error("expected the end of a line after a bulk")]
-    End,
+    MissingCrlf,
     /// A line of text doesn't end.
     #[error("too big inline request")]
-    Line,
+    InlineTooLong,
     /// A quote in a line of text doesn't end, or a letter follows it.
     #[error("unbalanced quotes in request")]
-    Quotes,
+    UnbalancedQuotes,
 }
 
 /// Knows how far the input of one connection is understood.
 #[derive(Debug, Default)]
 pub struct RequestReader {
     /// Up to where. The present request stands at the beginning of the input.
-    at: usize,
+    pos: usize,
     /// Its words so far.
-    words: Vec<Range<usize>>,
+    args: Vec<Range<usize>>,
     /// How many of its words haven't begun.
-    missing: usize,
+    args_left: usize,
     /// The bytes that remain of the word which has begun, with the end of its line.
-    rest: Option<usize>,
+    bulk_bytes_left: Option<usize>,
     /// Whether it is too large, and its bytes are dropped as they come.
-    skipping: bool,
+    is_skipping: bool,
     /// Whether it is whole.
-    whole: bool,
+    is_complete: bool,
     /// Whether it is to be returned once more.
-    again: bool,
+    replay: bool,
 }
 
 impl RequestReader {
@@ -86,117 +86,133 @@ impl RequestReader {
         &mut self,
         input: &'a mut BytesMut,
         limits: RespLimits,
-    ) -> Result<Option<RespRequest<'a>>, RespFault> {
-        let again = std::mem::take(&mut self.again);
-        while !again && self.missing == 0 && self.rest.is_none() {
-            if self.whole {
-                self.skipping = false;
-                input.advance(std::mem::take(&mut self.at));
-                self.words.clear();
-                self.words.shrink_to(WORDS_KEPT);
+    ) -> Result<Option<RespRequest<'a>>, ProtocolError> {
+        let replay = std::mem::take(&mut self.replay);
+        while !replay && self.args_left == 0 && self.bulk_bytes_left.is_none() {
+            if self.is_complete {
+                self.is_skipping = false;
+                input.advance(std::mem::take(&mut self.pos));
+                self.args.clear();
+                self.args.shrink_to(RETAINED_ARGS_CAPACITY);
             }
-            self.whole = match input.first() {
-                Some(b'*') => self.read_count(input, limits)?,
-                Some(_) => self.read_line(input)?,
+            self.is_complete = match input.first() {
+                Some(b'*') => self.read_multibulk_length(input, limits)?,
+                Some(_) => self.read_inline(input)?,
                 None => false,
             };
-            if !self.whole {
+            if !self.is_complete {
                 return Ok(None);
             }
-            if !self.words.is_empty() {
+            if !self.args.is_empty() {
                 break;
             }
         }
-        while self.missing > 0 || self.rest.is_some() {
-            self.whole = self.read_word(input, limits)?;
-            if !self.whole {
+        while self.args_left > 0 || self.bulk_bytes_left.is_some() {
+            self.is_complete = self.read_bulk(input, limits)?;
+            if !self.is_complete {
                 return Ok(None);
             }
         }
-        if self.skipping {
+        if self.is_skipping {
             return Ok(Some(RespRequest::TooLarge));
         }
         let input: &'a [u8] = input;
-        Ok(Some(RespRequest::Command(self.words.iter().map(|word| &input[word.clone()]).collect())))
+        Ok(Some(RespRequest::Command(self.args.iter().map(|arg| &input[arg.clone()]).collect())))
     }
 
     /// Has the next call return the last request once more.
     pub fn put_back(&mut self) {
-        self.again = true;
+        self.replay = true;
     }
 
-    fn read_count(&mut self, input: &[u8], limits: RespLimits) -> Result<bool, RespFault> {
-        let Some(count) = self.read_header(input, RespFault::Count)? else { return Ok(false) };
+    fn read_multibulk_length(
+        &mut self,
+        input: &[u8],
+        limits: RespLimits,
+    ) -> Result<bool, ProtocolError> {
+        let Some(count) = self.read_header(input, ProtocolError::MultibulkLength)? else {
+            return Ok(false);
+        };
         if count > i32::MAX.into() {
-            return Err(RespFault::Count);
+            return Err(ProtocolError::MultibulkLength);
         }
-        self.missing = usize::try_from(count).unwrap_or(0);
-        self.skipping = self.missing > limits.words_max;
+        self.args_left = usize::try_from(count).unwrap_or(0);
+        self.is_skipping = self.args_left > limits.args_max;
         Ok(true)
     }
 
-    fn read_line(&mut self, input: &mut [u8]) -> Result<bool, RespFault> {
-        let found = input[self.at..].iter().position(|byte| *byte == b'\n');
-        self.at = found.map_or(input.len(), |found| self.at + found);
-        if self.at > LINE_BYTES_MAX {
-            return Err(RespFault::Line);
+    fn read_inline(&mut self, input: &mut [u8]) -> Result<bool, ProtocolError> {
+        let found = input[self.pos..].iter().position(|byte| *byte == b'\n');
+        self.pos = found.map_or(input.len(), |found| self.pos + found);
+        if self.pos > INLINE_BYTES_MAX {
+            return Err(ProtocolError::InlineTooLong);
         }
         if found.is_some() {
-            inline::split(&mut input[..self.at], &mut self.words)?;
-            self.at += 1;
+            inline::split(&mut input[..self.pos], &mut self.args)?;
+            self.pos += 1;
         }
         Ok(found.is_some())
     }
 
-    fn read_word(&mut self, input: &mut BytesMut, limits: RespLimits) -> Result<bool, RespFault> {
-        let rest = match self.rest {
-            Some(rest) => rest,
-            None => match self.read_length(input)? {
+    fn read_bulk(
+        &mut self,
+        input: &mut BytesMut,
+        limits: RespLimits,
+    ) -> Result<bool, ProtocolError> {
+        let needed = match self.bulk_bytes_left {
+            Some(needed) => needed,
+            None => match self.read_bulk_length(input)? {
                 Some(length) => length + 2,
                 None => return Ok(false),
             },
         };
-        let here = input.len() - self.at;
-        self.skipping |= self.at + rest > limits.bytes_max;
-        if self.skipping {
-            input.advance(std::mem::take(&mut self.at) + rest.min(here));
-            self.rest = (rest > here).then(|| rest - here);
-            return Ok(rest <= here);
+        let available = input.len() - self.pos;
+        self.is_skipping |= self.pos + needed > limits.bytes_max;
+        if self.is_skipping {
+            input.advance(std::mem::take(&mut self.pos) + needed.min(available));
+            self.bulk_bytes_left = (needed > available).then(|| needed - available);
+            return Ok(needed <= available);
         }
-        self.rest = (rest > here).then_some(rest);
-        if rest <= here {
-            let end = self.at + rest - 2;
+        self.bulk_bytes_left = (needed > available).then_some(needed);
+        if needed <= available {
+            let end = self.pos + needed - 2;
             if input[end..end + 2] != *b"\r\n" {
-                return Err(RespFault::End);
+                return Err(ProtocolError::MissingCrlf);
             }
-            self.words.push(self.at..end);
-            self.at += rest;
+            self.args.push(self.pos..end);
+            self.pos += needed;
         }
-        Ok(rest <= here)
+        Ok(needed <= available)
     }
 
-    fn read_length(&mut self, input: &[u8]) -> Result<Option<usize>, RespFault> {
-        match input.get(self.at) {
+    fn read_bulk_length(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        match input.get(self.pos) {
             Some(b'$') => {}
-            Some(other) => return Err(RespFault::Mark(*other)),
+            Some(other) => return Err(ProtocolError::UnexpectedType(*other)),
             None => return Ok(None),
         }
-        let Some(length) = self.read_header(input, RespFault::Length)? else { return Ok(None) };
-        if !(0..=WORD_BYTES_MAX).contains(&length) {
-            return Err(RespFault::Length);
+        let Some(length) = self.read_header(input, ProtocolError::BulkLength)? else {
+            return Ok(None);
+        };
+        if !(0..=BULK_BYTES_MAX).contains(&length) {
+            return Err(ProtocolError::BulkLength);
         }
-        self.missing -= 1;
+        self.args_left -= 1;
         Ok(Some(length as usize))
     }
 
     /// Reads a mark, a number and the end of the line.
-    fn read_header(&mut self, input: &[u8], fault: RespFault) -> Result<Option<i64>, RespFault> {
-        let line = &input[self.at..input.len().min(self.at + HEADER_BYTES_MAX)];
+    fn read_header(
+        &mut self,
+        input: &[u8],
+        error: ProtocolError,
+    ) -> Result<Option<i64>, ProtocolError> {
+        let line = &input[self.pos..input.len().min(self.pos + HEADER_BYTES_MAX)];
         let Some(end) = line.iter().position(|byte| *byte == b'\n') else {
-            return if line.len() < HEADER_BYTES_MAX { Ok(None) } else { Err(fault) };
+            return if line.len() < HEADER_BYTES_MAX { Ok(None) } else { Err(error) };
         };
-        let number = line[1..end].strip_suffix(b"\r").and_then(integer).ok_or(fault)?;
-        self.at += end + 1;
+        let number = line[1..end].strip_suffix(b"\r").and_then(parse_integer).ok_or(error)?;
+        self.pos += end + 1;
         Ok(Some(number))
     }
 }

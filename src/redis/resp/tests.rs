@@ -1,41 +1,41 @@
 //! What the reader makes of bytes, and which bytes an answer has.
 use super::*;
 
-const LIMITS: RespLimits = RespLimits { words_max: 4, bytes_max: 64 };
+const LIMITS: RespLimits = RespLimits { args_max: 4, bytes_max: 64 };
 
 /// The requests in these bytes, with `|` between words. They are the same in pieces of any size.
 fn read(bytes: &[u8]) -> Vec<String> {
-    let in_pieces = |size: usize| {
-        let (mut reader, mut got) = (RequestReader::default(), Vec::new());
+    let in_chunks = |size: usize| {
+        let (mut reader, mut requests) = (RequestReader::default(), Vec::new());
         let mut input = BytesMut::new();
-        for piece in bytes.chunks(size) {
-            input.extend(piece);
+        for chunk in bytes.chunks(size) {
+            input.extend(chunk);
             while let Some(next) = reader.next(&mut input, LIMITS).transpose() {
-                got.push(match &next {
-                    Ok(RespRequest::Command(words)) => words.join(&b'|').escape_ascii().to_string(),
+                requests.push(match &next {
+                    Ok(RespRequest::Command(args)) => args.join(&b'|').escape_ascii().to_string(),
                     Ok(RespRequest::TooLarge) => "too large".to_owned(),
-                    Err(fault) => fault.to_string(),
+                    Err(error) => error.to_string(),
                 });
                 if next.is_err() {
-                    return got;
+                    return requests;
                 }
             }
         }
-        got
+        requests
     };
-    let whole = in_pieces(bytes.len());
-    (1..8).for_each(|size| assert_eq!(in_pieces(size), whole, "in pieces of {size}"));
+    let whole = in_chunks(bytes.len());
+    (1..8).for_each(|size| assert_eq!(in_chunks(size), whole, "in pieces of {size}"));
     whole
 }
 
 #[test]
-fn words_are_any_bytes_and_empty_requests_are_passed_over() {
+fn arguments_are_binary_safe_and_empty_requests_are_skipped() {
     let bytes = b"*0\r\n\r\n*-1\r\n*3\r\n$3\r\nSET\r\n$0\r\n\r\n$3\r\n\r\n\xff\r\nPING\n";
     assert_eq!(read(bytes), [r"SET||\r\n\xff", "PING"]);
 }
 
 #[test]
-fn a_line_has_quotes_and_escapes() {
+fn inline_commands_support_quotes_and_escapes() {
     let line = br#"  set a"b c" "\x41\n\q" 'it\'s \n' """#;
     assert_eq!(read(&[line, &b"\r\n"[..]].concat()), [r"set|ab c|A\nq|it\'s \\n|"]);
 }
@@ -49,7 +49,7 @@ fn a_request_beyond_the_limits_is_skipped_and_the_next_one_is_read() {
 }
 
 #[test]
-fn a_skipped_request_takes_no_memory() {
+fn a_skipped_request_is_not_buffered() {
     let mut reader = RequestReader::default();
     let mut input = BytesMut::from("*1\r\n$500000000\r\n");
     for _ in 0..1_000 {
@@ -60,40 +60,40 @@ fn a_skipped_request_takes_no_memory() {
 }
 
 #[test]
-fn each_fault_is_named() {
-    for (bytes, fault) in [
-        ("*x\r\n", RespFault::Count),
-        ("*3000000000\r\n", RespFault::Count),
-        (&"*1".repeat(20), RespFault::Count),
-        ("*1\r\n$-1\r\n", RespFault::Length),
-        ("*1\r\n$600000000\r\n", RespFault::Length),
-        ("*1\r\n:1\r\n", RespFault::Mark(b':')),
-        ("*1\r\n$1\r\nabc\r\n", RespFault::End),
-        ("get \"a\r\n", RespFault::Quotes),
-        ("get 'a'b\r\n", RespFault::Quotes),
-        (&"a".repeat(66_000), RespFault::Line),
+fn each_protocol_error_is_detected() {
+    for (bytes, error) in [
+        ("*x\r\n", ProtocolError::MultibulkLength),
+        ("*3000000000\r\n", ProtocolError::MultibulkLength),
+        (&"*1".repeat(20), ProtocolError::MultibulkLength),
+        ("*1\r\n$-1\r\n", ProtocolError::BulkLength),
+        ("*1\r\n$600000000\r\n", ProtocolError::BulkLength),
+        ("*1\r\n:1\r\n", ProtocolError::UnexpectedType(b':')),
+        ("*1\r\n$1\r\nabc\r\n", ProtocolError::MissingCrlf),
+        ("get \"a\r\n", ProtocolError::UnbalancedQuotes),
+        ("get 'a'b\r\n", ProtocolError::UnbalancedQuotes),
+        (&"a".repeat(66_000), ProtocolError::InlineTooLong),
     ] {
-        assert_eq!(read(bytes.as_bytes()), [fault.to_string()]);
+        assert_eq!(read(bytes.as_bytes()), [error.to_string()]);
     }
 }
 
 #[test]
-fn numbers_have_one_spelling() {
+fn only_canonical_integers_are_accepted() {
     for number in [0, 7, -7, i64::MAX, i64::MIN] {
-        assert_eq!(integer(number.to_string().as_bytes()), Some(number));
+        assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
     }
     for text in ["", "-", "-0", "01", "+1", " 1", "1 ", "1.0", "9223372036854775808"] {
-        assert_eq!(integer(text.as_bytes()), None, "{text:?}");
+        assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
     }
 }
 
 #[test]
-fn an_answer_has_the_bytes_of_its_version() {
+fn replies_are_encoded_for_resp2_and_resp3() {
     let items = vec![Resp::Nil, Resp::NilArray, Resp::Integer(i64::MIN), Resp::error("E a\r\nb")];
-    let answer = Resp::map([("a", Resp::Push(items)), ("b", Resp::Text("c".to_owned()))]);
+    let reply = Resp::map([("a", Resp::Push(items)), ("b", Resp::Verbatim("c".to_owned()))]);
     let written = |version| {
         let mut out = BytesMut::new();
-        answer.write(version, &mut out);
+        reply.write(version, &mut out);
         String::from_utf8(out.into()).expect("text").replace("\r\n", ",")
     };
     let rest = ":-9223372036854775808,-E a  b,$1,b";

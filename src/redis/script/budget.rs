@@ -9,23 +9,23 @@ pub const SCRIPT_INSTRUCTIONS_MAX: usize = 2_000_000;
 /// Bytes in Lua: room for the longest value, an argument of that length and a copy.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 48 << 20;
 /// Time on a processor, for scripts whose few instructions are costly.
-pub(super) const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// See the module. It belongs to one thread.
 pub(super) struct ScriptBudget {
     instructions_left: Cell<usize>,
-    began: Instant,
-    processor_time_before: Duration,
-    processor_time_max: Duration,
+    started_at: Instant,
+    cpu_time_at_start: Duration,
+    cpu_time_max: Duration,
 }
 
 impl ScriptBudget {
-    pub(super) fn new(processor_time_max: Duration) -> Self {
+    pub(super) fn new(cpu_time_max: Duration) -> Self {
         Self {
             instructions_left: Cell::new(SCRIPT_INSTRUCTIONS_MAX),
-            began: Instant::now(),
-            processor_time_before: processor_time(),
-            processor_time_max,
+            started_at: Instant::now(),
+            cpu_time_at_start: cpu_time(),
+            cpu_time_max,
         }
     }
 
@@ -33,12 +33,12 @@ impl ScriptBudget {
     pub(super) fn spend(&self, instructions: usize) -> mlua::Result<()> {
         self.instructions_left.update(|left| left.saturating_sub(instructions));
         // The first clock costs no call of the kernel.
-        if self.began.elapsed() > self.processor_time_max
-            && processor_time().saturating_sub(self.processor_time_before) > self.processor_time_max
+        if self.started_at.elapsed() > self.cpu_time_max
+            && cpu_time().saturating_sub(self.cpu_time_at_start) > self.cpu_time_max
         {
-            self.end();
+            self.exhaust();
         }
-        if self.is_spent() { Err(mlua::Error::runtime("the script must stop")) } else { Ok(()) }
+        if self.is_exhausted() { Err(mlua::Error::runtime("the script must stop")) } else { Ok(()) }
     }
 
     /// Lets a search take steps, each of which costs an instruction.
@@ -50,23 +50,23 @@ impl ScriptBudget {
     }
 
     /// Makes the script stop.
-    pub(super) fn end(&self) {
+    pub(super) fn exhaust(&self) {
         self.instructions_left.set(0);
     }
 
-    pub(super) fn is_spent(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.instructions_left.get() == 0
     }
 }
 
 /// The error of a script that has spent its budget.
-pub(super) fn too_long() -> String {
-    let seconds = PROCESSOR_TIME_MAX.as_secs();
+pub(super) fn exhausted_error() -> String {
+    let seconds = CPU_TIME_MAX.as_secs();
     format!(
         "ERR the script needs more than {SCRIPT_INSTRUCTIONS_MAX} instructions or {seconds} s; it has changed nothing"
     )
 }
 
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

@@ -5,47 +5,51 @@ use mlua::{Error, Lua, LuaString, Table, Value};
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::budget::ScriptBudget;
-use super::replies::DEPTH_MAX;
+use super::convert::DEPTH_MAX;
 use crate::protocol::value::VALUE_BYTES_MAX;
 
 /// An array with holes is refused if it is longer than this, and less than half of it is filled.
 const SPARSE_LEN_MAX: usize = 10;
 
 pub(super) fn encode(lua: &Lua, budget: &ScriptBudget, value: &Value) -> mlua::Result<LuaString> {
-    let mut writer = JsonOfLua { lua, budget, text: Vec::new() };
+    let mut writer = Encoder { lua, budget, out: Vec::new() };
     writer.value(value, 0)?;
-    lua.create_string(writer.text)
+    lua.create_string(writer.out)
 }
 
 pub(super) fn decode(lua: &Lua, budget: &ScriptBudget, text: &[u8]) -> mlua::Result<Value> {
     let mut reader = serde_json::Deserializer::from_slice(text);
-    let value = LuaOfJson { lua, budget }.deserialize(&mut reader);
+    let value = Decoder { lua, budget }.deserialize(&mut reader);
     value.and_then(|value| reader.end().map(|()| value)).map_err(Error::runtime)
 }
 
-struct JsonOfLua<'a> {
+struct Encoder<'a> {
     lua: &'a Lua,
     budget: &'a ScriptBudget,
-    text: Vec<u8>,
+    out: Vec<u8>,
 }
 
-impl JsonOfLua<'_> {
+impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(1)?;
         match value {
             Value::Nil | Value::LightUserData(_) => self.write(b"null"),
             Value::Boolean(flag) => self.write(if *flag { b"true" } else { b"false" }),
             Value::Number(number) if !number.is_finite() => {
-                Err(refusal("number: must not be NaN or Inf"))
+                Err(serialize_error("number: must not be NaN or Inf"))
             }
-            Value::Number(_) | Value::Integer(_) => self.write(&self.text_of(value)?.as_bytes()),
+            Value::Number(_) | Value::Integer(_) => {
+                self.write(&self.to_lua_string(value)?.as_bytes())
+            }
             Value::String(text) => self.quoted(&text.as_bytes()),
-            Value::Table(_) if depth == DEPTH_MAX => Err(refusal("table: excessive nesting")),
+            Value::Table(_) if depth == DEPTH_MAX => {
+                Err(serialize_error("table: excessive nesting"))
+            }
             Value::Table(table) => match self.array_len(table)? {
                 0 => self.object(table, depth + 1),
                 len => self.array(table, len, depth + 1),
             },
-            other => Err(refusal(&format!("{}: type not supported", other.type_name()))),
+            other => Err(serialize_error(&format!("{}: type not supported", other.type_name()))),
         }
     }
 
@@ -58,7 +62,7 @@ impl JsonOfLua<'_> {
             (len, filled) = (len.max(index), filled + 1);
         }
         let is_sparse = len > SPARSE_LEN_MAX.max(2 * filled);
-        if is_sparse { Err(refusal("table: excessively sparse array")) } else { Ok(len) }
+        if is_sparse { Err(serialize_error("table: excessively sparse array")) } else { Ok(len) }
     }
 
     fn array(&mut self, table: &Table, len: usize, depth: usize) -> mlua::Result<()> {
@@ -71,26 +75,26 @@ impl JsonOfLua<'_> {
 
     fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         self.write(b"{")?;
-        for (at, pair) in table.pairs::<Value, Value>().enumerate() {
+        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
             let (key, value) = pair?;
-            self.write(if at == 0 { b"" } else { b"," })?;
-            self.quoted(&self.text_of(&key)?.as_bytes())?;
+            self.write(if index == 0 { b"" } else { b"," })?;
+            self.quoted(&self.to_lua_string(&key)?.as_bytes())?;
             self.write(b":")?;
             self.value(&value, depth)?;
         }
         self.write(b"}")
     }
 
-    fn text_of(&self, value: &Value) -> mlua::Result<LuaString> {
-        let no_text = || format!("{}: table key must be a number or string", value.type_name());
-        self.lua.coerce_string(value.clone())?.ok_or_else(|| refusal(&no_text()))
+    fn to_lua_string(&self, value: &Value) -> mlua::Result<LuaString> {
+        let invalid_key = || format!("{}: table key must be a number or string", value.type_name());
+        self.lua.coerce_string(value.clone())?.ok_or_else(|| serialize_error(&invalid_key()))
     }
 
     fn quoted(&mut self, text: &[u8]) -> mlua::Result<()> {
         self.write(b"\"")?;
         for &byte in text {
-            match (byte, b"\x08\t\n\x0c\r".iter().position(|named| *named == byte)) {
-                (_, Some(at)) => self.write(&[b'\\', b"btnfr"[at]]),
+            match (byte, b"\x08\t\n\x0c\r".iter().position(|escaped| *escaped == byte)) {
+                (_, Some(index)) => self.write(&[b'\\', b"btnfr"[index]]),
                 (b'"' | b'\\' | b'/', _) => self.write(&[b'\\', byte]),
                 (0..0x20 | 0x7f, _) => self.write(format!("\\u{byte:04x}").as_bytes()),
                 _ => self.write(&[byte]),
@@ -100,25 +104,25 @@ impl JsonOfLua<'_> {
     }
 
     fn write(&mut self, bytes: &[u8]) -> mlua::Result<()> {
-        if self.text.len() + bytes.len() > VALUE_BYTES_MAX {
-            return Err(refusal(&format!("more than {VALUE_BYTES_MAX} bytes")));
+        if self.out.len() + bytes.len() > VALUE_BYTES_MAX {
+            return Err(serialize_error(&format!("more than {VALUE_BYTES_MAX} bytes")));
         }
-        self.text.extend_from_slice(bytes);
+        self.out.extend_from_slice(bytes);
         Ok(())
     }
 }
 
-fn refusal(what: &str) -> Error {
+fn serialize_error(what: &str) -> Error {
     Error::runtime(format!("Cannot serialise {what}"))
 }
 
 #[derive(Clone, Copy)]
-struct LuaOfJson<'a> {
+struct Decoder<'a> {
     lua: &'a Lua,
     budget: &'a ScriptBudget,
 }
 
-impl<'de> DeserializeSeed<'de> for LuaOfJson<'_> {
+impl<'de> DeserializeSeed<'de> for Decoder<'_> {
     type Value = Value;
 
     fn deserialize<D: de::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
@@ -127,7 +131,7 @@ impl<'de> DeserializeSeed<'de> for LuaOfJson<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for LuaOfJson<'_> {
+impl<'de> Visitor<'de> for Decoder<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -7,14 +7,14 @@ use thiserror::Error;
 /// As in Lua.
 const CAPTURES_MAX: usize = 32;
 /// Looking at so many bytes in a row counts as one step.
-const BYTES_OF_A_STEP: usize = 8;
+const BYTES_PER_STEP: usize = 8;
 /// Bytes of a pattern.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 
 /// Why a text is no pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("malformed pattern ({0})")]
-pub(super) struct NoPattern(&'static str);
+pub(super) struct PatternError(&'static str);
 
 /// A pattern that was read.
 pub(super) struct LuaPattern {
@@ -26,32 +26,32 @@ pub(super) struct LuaPattern {
 
 enum PatternItem {
     /// Bytes of a set; as many as possible, or as few.
-    Run {
+    Repeat {
         set: ByteSet,
-        least: usize,
-        most: usize,
+        min: usize,
+        max: usize,
         is_lazy: bool,
     },
-    Open(usize),
-    Close(usize),
+    CaptureStart(usize),
+    CaptureEnd(usize),
     /// The text of an earlier capture.
-    Again(usize),
+    BackReference(usize),
     Balanced {
         open: u8,
         close: u8,
     },
     Frontier(ByteSet),
-    End,
+    EndAnchor,
 }
 
 /// Where a pattern fits.
-pub(super) struct PatternFit {
+pub(super) struct PatternMatch {
     pub(super) whole: Range<usize>,
     pub(super) captures: Vec<Range<usize>>,
 }
 
 /// A run that can still be tried with other lengths.
-struct OpenRun {
+struct BacktrackPoint {
     item: usize,
     /// The ends that aren't tried yet.
     ends: Range<usize>,
@@ -59,90 +59,95 @@ struct OpenRun {
 
 impl LuaPattern {
     /// A pattern in which no byte has a special meaning.
-    pub(super) fn plain(text: &[u8]) -> Result<Self, NoPattern> {
-        let one = |byte: &u8| run(ByteSet::of(*byte), None);
-        let items = short(text)?.iter().map(one).collect();
+    pub(super) fn literal(text: &[u8]) -> Result<Self, PatternError> {
+        let literal_item = |byte: &u8| repetition(ByteSet::single(*byte), None);
+        let items = check_length(text)?.iter().map(literal_item).collect();
         Ok(Self { is_anchored: false, items, is_position: Vec::new() })
     }
 
-    pub(super) fn parse(text: &[u8]) -> Result<Self, NoPattern> {
-        let is_anchored = short(text)?.starts_with(b"^");
+    pub(super) fn parse(text: &[u8]) -> Result<Self, PatternError> {
+        let is_anchored = check_length(text)?.starts_with(b"^");
         let mut rest = &text[usize::from(is_anchored)..];
         let (mut items, mut is_position, mut open) = (Vec::new(), Vec::new(), Vec::new());
         while !rest.is_empty() {
-            let (item, behind) = match rest {
+            let (item, tail) = match rest {
                 [b'(', ..] if is_position.len() == CAPTURES_MAX => {
-                    return Err(NoPattern("too many captures"));
+                    return Err(PatternError("too many captures"));
                 }
-                [b'(', behind @ ..] => {
+                [b'(', tail @ ..] => {
                     open.push(is_position.len());
-                    is_position.push(behind.starts_with(b")"));
-                    (PatternItem::Open(is_position.len() - 1), behind)
+                    is_position.push(tail.starts_with(b")"));
+                    (PatternItem::CaptureStart(is_position.len() - 1), tail)
                 }
-                [b')', behind @ ..] => {
-                    let capture = open.pop().ok_or(NoPattern("')' without '('"))?;
-                    (PatternItem::Close(capture), behind)
+                [b')', tail @ ..] => {
+                    let capture = open.pop().ok_or(PatternError("')' without '('"))?;
+                    (PatternItem::CaptureEnd(capture), tail)
                 }
-                [b'$'] => (PatternItem::End, &[][..]),
-                [b'%', b'b', open, close, behind @ ..] => {
-                    (PatternItem::Balanced { open: *open, close: *close }, behind)
+                [b'$'] => (PatternItem::EndAnchor, &[][..]),
+                [b'%', b'b', open, close, tail @ ..] => {
+                    (PatternItem::Balanced { open: *open, close: *close }, tail)
                 }
                 [b'%', b'f', b'[', set @ ..] => {
-                    let (set, behind) = ByteSet::in_brackets(set)?;
-                    (PatternItem::Frontier(set), behind)
+                    let (set, tail) = ByteSet::parse_brackets(set)?;
+                    (PatternItem::Frontier(set), tail)
                 }
                 [b'%', b'b' | b'f', ..] | [b'%'] => {
-                    return Err(NoPattern("something is missing behind '%'"));
+                    return Err(PatternError("something is missing behind '%'"));
                 }
-                [b'%', digit @ b'0'..=b'9', behind @ ..] => {
+                [b'%', digit @ b'0'..=b'9', tail @ ..] => {
                     let capture = usize::from(digit.wrapping_sub(b'1'));
                     if is_position.get(capture) != Some(&false) || open.contains(&capture) {
-                        return Err(NoPattern("invalid capture index"));
+                        return Err(PatternError("invalid capture index"));
                     }
-                    (PatternItem::Again(capture), behind)
+                    (PatternItem::BackReference(capture), tail)
                 }
                 _ => {
-                    let (set, behind) = ByteSet::first_of(rest)?;
-                    let sign = behind.first().copied().filter(|sign| b"*+-?".contains(sign));
-                    (run(set, sign), &behind[usize::from(sign.is_some())..])
+                    let (set, tail) = ByteSet::parse_first(rest)?;
+                    let quantifier =
+                        tail.first().copied().filter(|quantifier| b"*+-?".contains(quantifier));
+                    (repetition(set, quantifier), &tail[usize::from(quantifier.is_some())..])
                 }
             };
             items.push(item);
-            rest = behind;
+            rest = tail;
         }
         match open.is_empty() {
             true => Ok(Self { is_anchored, items, is_position }),
-            false => Err(NoPattern("unfinished capture")),
+            false => Err(PatternError("unfinished capture")),
         }
     }
 
     /// The first fit that begins at `from` or later. Takes what it needs from `steps`, and gives up when none is left.
-    pub(super) fn find(&self, text: &[u8], from: usize, steps: &mut usize) -> Option<PatternFit> {
-        let (mut captures, mut runs) = (vec![0..0; self.is_position.len()], Vec::new());
+    pub(super) fn find(&self, text: &[u8], from: usize, steps: &mut usize) -> Option<PatternMatch> {
+        let (mut captures, mut backtrack_stack) = (vec![0..0; self.is_position.len()], Vec::new());
         for start in from..=if self.is_anchored { from } else { text.len() } {
-            let (mut item, mut at) = (0, Some(start));
-            while let Some(here) = at {
-                let Some(wanted) = self.items.get(item) else {
-                    return Some(PatternFit { whole: start..here, captures });
+            let (mut item, mut pos) = (0, Some(start));
+            while let Some(current) = pos {
+                let Some(pattern_item) = self.items.get(item) else {
+                    return Some(PatternMatch { whole: start..current, captures });
                 };
-                let (ends, looked_at) = wanted.ends(text, here, &mut captures);
-                *steps = steps.saturating_sub(1 + looked_at / BYTES_OF_A_STEP);
+                let (ends, scanned) = pattern_item.ends(text, current, &mut captures);
+                *steps = steps.saturating_sub(1 + scanned / BYTES_PER_STEP);
                 if *steps == 0 {
                     return None;
                 }
-                runs.push(OpenRun { item, ends });
-                (item, at) = self.next_try(&mut runs, text);
+                backtrack_stack.push(BacktrackPoint { item, ends });
+                (item, pos) = self.backtrack(&mut backtrack_stack, text);
             }
         }
         None
     }
 
     /// The item and the place to go on with: behind the latest run that has an end left.
-    fn next_try(&self, runs: &mut Vec<OpenRun>, text: &[u8]) -> (usize, Option<usize>) {
-        while let Some(OpenRun { item, ends }) = runs.last_mut() {
+    fn backtrack(
+        &self,
+        backtrack_stack: &mut Vec<BacktrackPoint>,
+        text: &[u8],
+    ) -> (usize, Option<usize>) {
+        while let Some(BacktrackPoint { item, ends }) = backtrack_stack.last_mut() {
             let end = match &self.items[*item] {
-                PatternItem::Run { set, is_lazy: true, .. } => ends.next().inspect(|end| {
-                    if text.get(*end).is_some_and(|byte| set.has(*byte)) {
+                PatternItem::Repeat { set, is_lazy: true, .. } => ends.next().inspect(|end| {
+                    if text.get(*end).is_some_and(|byte| set.contains(*byte)) {
                         ends.end += 1;
                     }
                 }),
@@ -151,7 +156,7 @@ impl LuaPattern {
             if end.is_some() {
                 return (*item + 1, end);
             }
-            runs.pop();
+            backtrack_stack.pop();
         }
         (0, None)
     }
@@ -159,55 +164,61 @@ impl LuaPattern {
 
 impl PatternItem {
     /// Where it can end if it begins at `at`, and how many bytes were looked at. A lazy run grows when it is tried.
-    fn ends(&self, text: &[u8], at: usize, captures: &mut [Range<usize>]) -> (Range<usize>, usize) {
-        let rest = &text[at..];
-        let only =
-            |fits: bool, length: usize| (at + length..at + length + usize::from(fits), length);
+    fn ends(
+        &self,
+        text: &[u8],
+        pos: usize,
+        captures: &mut [Range<usize>],
+    ) -> (Range<usize>, usize) {
+        let rest = &text[pos..];
+        let single_end = |is_match: bool, length: usize| {
+            (pos + length..pos + length + usize::from(is_match), length)
+        };
         match self {
-            Self::Run { is_lazy: true, .. } => only(true, 0),
-            Self::Run { set, least, most, .. } => {
-                let length = rest.iter().take(*most).take_while(|byte| set.has(**byte)).count();
-                (at + least..at + length + 1, length)
+            Self::Repeat { is_lazy: true, .. } => single_end(true, 0),
+            Self::Repeat { set, min, max, .. } => {
+                let length = rest.iter().take(*max).take_while(|byte| set.contains(**byte)).count();
+                (pos + min..pos + length + 1, length)
             }
-            Self::Open(capture) => {
-                captures[*capture] = at..at;
-                only(true, 0)
+            Self::CaptureStart(capture) => {
+                captures[*capture] = pos..pos;
+                single_end(true, 0)
             }
-            Self::Close(capture) => {
-                captures[*capture].end = at;
-                only(true, 0)
+            Self::CaptureEnd(capture) => {
+                captures[*capture].end = pos;
+                single_end(true, 0)
             }
-            Self::Again(capture) => {
+            Self::BackReference(capture) => {
                 let earlier = &text[captures[*capture].clone()];
-                only(rest.starts_with(earlier), earlier.len())
+                single_end(rest.starts_with(earlier), earlier.len())
             }
-            Self::Balanced { open, .. } if rest.first() != Some(open) => only(false, 0),
+            Self::Balanced { open, .. } if rest.first() != Some(open) => single_end(false, 0),
             Self::Balanced { open, close } => {
                 let mut depth = 1;
                 let closes = rest[1..].iter().position(|byte| {
                     depth += if byte == close { -1 } else { i64::from(byte == open) };
                     depth == 0
                 });
-                only(closes.is_some(), closes.map_or(rest.len(), |last| last + 2))
+                single_end(closes.is_some(), closes.map_or(rest.len(), |last| last + 2))
             }
             Self::Frontier(set) => {
-                let has = |byte: Option<&u8>| set.has(byte.copied().unwrap_or(0));
-                only(!has(text[..at].last()) && has(rest.first()), 0)
+                let has = |byte: Option<&u8>| set.contains(byte.copied().unwrap_or(0));
+                single_end(!has(text[..pos].last()) && has(rest.first()), 0)
             }
-            Self::End => only(rest.is_empty(), 0),
+            Self::EndAnchor => single_end(rest.is_empty(), 0),
         }
     }
 }
 
-fn short(pattern: &[u8]) -> Result<&[u8], NoPattern> {
+fn check_length(pattern: &[u8]) -> Result<&[u8], PatternError> {
     let is_short = pattern.len() <= PATTERN_BYTES_MAX;
-    is_short.then_some(pattern).ok_or(NoPattern("longer than 64 KiB"))
+    is_short.then_some(pattern).ok_or(PatternError("longer than 64 KiB"))
 }
 
-fn run(set: ByteSet, sign: Option<u8>) -> PatternItem {
-    let least = usize::from(matches!(sign, None | Some(b'+')));
-    let most = if matches!(sign, None | Some(b'?')) { 1 } else { usize::MAX };
-    PatternItem::Run { set, least, most, is_lazy: sign == Some(b'-') }
+fn repetition(set: ByteSet, quantifier: Option<u8>) -> PatternItem {
+    let min = usize::from(matches!(quantifier, None | Some(b'+')));
+    let max = if matches!(quantifier, None | Some(b'?')) { 1 } else { usize::MAX };
+    PatternItem::Repeat { set, min, max, is_lazy: quantifier == Some(b'-') }
 }
 
 /// One bit for each byte.
@@ -215,7 +226,7 @@ fn run(set: ByteSet, sign: Option<u8>) -> PatternItem {
 struct ByteSet([u128; 2]);
 
 impl ByteSet {
-    fn of(byte: u8) -> Self {
+    fn single(byte: u8) -> Self {
         Self::default().with([byte])
     }
 
@@ -226,7 +237,7 @@ impl ByteSet {
         self
     }
 
-    fn has(self, byte: u8) -> bool {
+    fn contains(self, byte: u8) -> bool {
         self.0[usize::from(byte >> 7)] >> (byte & 127) & 1 == 1
     }
 
@@ -235,29 +246,29 @@ impl ByteSet {
     }
 
     /// The set with which a pattern begins, and the rest.
-    fn first_of(pattern: &[u8]) -> Result<(Self, &[u8]), NoPattern> {
+    fn parse_first(pattern: &[u8]) -> Result<(Self, &[u8]), PatternError> {
         match pattern {
-            [b'[', rest @ ..] => Self::in_brackets(rest),
+            [b'[', rest @ ..] => Self::parse_brackets(rest),
             [b'%', class, rest @ ..] => Ok((Self::default().with_class(*class), rest)),
             [b'.', rest @ ..] => Ok((Self::default().inverted(true), rest)),
-            _ => Ok((Self::of(pattern[0]), &pattern[1..])),
+            _ => Ok((Self::single(pattern[0]), &pattern[1..])),
         }
     }
 
     /// Reads what follows `[`.
-    fn in_brackets(text: &[u8]) -> Result<(Self, &[u8]), NoPattern> {
+    fn parse_brackets(text: &[u8]) -> Result<(Self, &[u8]), PatternError> {
         let invert = text.starts_with(b"^");
         let (mut set, all) = (Self::default(), &text[usize::from(invert)..]);
         let mut rest = all;
         loop {
             (set, rest) = match rest {
-                [] => return Err(NoPattern("missing ']'")),
-                [b']', behind @ ..] if rest.len() < all.len() => {
-                    return Ok((set.inverted(invert), behind));
+                [] => return Err(PatternError("missing ']'")),
+                [b']', tail @ ..] if rest.len() < all.len() => {
+                    return Ok((set.inverted(invert), tail));
                 }
-                [b'%', class, behind @ ..] => (set.with_class(*class), behind),
-                [low, b'-', high, behind @ ..] if *high != b']' => (set.with(*low..=*high), behind),
-                [byte, behind @ ..] => (set.with([*byte]), behind),
+                [b'%', class, tail @ ..] => (set.with_class(*class), tail),
+                [low, b'-', high, tail @ ..] if *high != b']' => (set.with(*low..=*high), tail),
+                [byte, tail @ ..] => (set.with([*byte]), tail),
             };
         }
     }

@@ -6,46 +6,46 @@ use super::*;
 use crate::protocol::time;
 
 /// A run without the limit of CPU time, which a slow machine would reach before the limit that a test is about.
-fn trial(source: &str, arguments: &[&str]) -> ScriptTrial {
-    let mut trial = timed_trial(source, arguments);
-    trial.processor_time_max = Duration::MAX;
-    trial
+fn attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
+    let mut attempt = timed_attempt(source, arguments);
+    attempt.cpu_time_max = Duration::MAX;
+    attempt
 }
 
-fn timed_trial(source: &str, arguments: &[&str]) -> ScriptTrial {
+fn timed_attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
     let call = ScriptCall {
-        text: ScriptText::new(source.as_bytes()).expect("a short script").into(),
+        script: Script::new(source.as_bytes()).expect("a short script").into(),
         keys: Vec::new(),
-        arguments: arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect(),
+        argv: arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect(),
         caller: ScriptCaller { database: 0, rights: PortRights::ALL },
         may_write: true,
     };
-    ScriptTrial::new(
+    ScriptAttempt::new(
         call.into(),
         ValueOverlay::default(),
-        Bus::alone(Memory::default()),
-        time::wall,
+        Bus::standalone(MemoryBudget::default()),
+        time::wall_time,
     )
 }
 
-fn assert_fails(result: Result<Resp, Resp>, words: &str, source: &str) {
+fn assert_fails(result: Result<Resp, Resp>, expected: &str, source: &str) {
     let (Ok(reply) | Err(reply)) = result;
-    let fits = matches!(&reply, Resp::Error(text) if text.contains(words));
-    assert!(fits, "{source}: {:.200}, not {words}", format!("{reply:?}"));
+    let is_match = matches!(&reply, Resp::Error(text) if text.contains(expected));
+    assert!(is_match, "{source}: {:.200}, not {expected}", format!("{reply:?}"));
 }
 
 #[test]
-fn a_large_script_is_refused_only_while_others_hold_the_room() {
-    let memory = Memory::new(64 << 20);
-    let first = count_held(&memory, 10 << 20).expect("it is alone");
-    assert_eq!(count_held(&memory, 1 << 20).err(), Some(NO_MEMORY));
-    assert!(count_held(&memory, UNCOUNTED_BYTES_MAX).is_ok());
+fn a_large_script_is_rejected_only_while_others_use_the_memory_budget() {
+    let memory = MemoryBudget::new(64 << 20);
+    let first = reserve_memory(&memory, 10 << 20).expect("it is alone");
+    assert_eq!(reserve_memory(&memory, 1 << 20).err(), Some(OOM));
+    assert!(reserve_memory(&memory, UNTRACKED_BYTES_MAX).is_ok());
     drop(first);
-    assert!(count_held(&memory, 1 << 20).is_ok());
+    assert!(reserve_memory(&memory, 1 << 20).is_ok());
 }
 
 #[test]
-fn no_script_runs_for_long() {
+fn long_running_scripts_are_aborted() {
     for source in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -60,29 +60,29 @@ fn no_script_runs_for_long() {
         // Few instructions, each of them costly.
         "local s = ('a'):rep(2e6) while true do s:upper() end",
     ] {
-        let result = sandbox::run(&mut timed_trial(source, &[]));
+        let result = sandbox::run(&mut timed_attempt(source, &[]));
         assert!(result.is_err(), "{source} would count");
         assert_fails(result, "instructions", source);
     }
 }
 
 #[test]
-fn no_script_takes_much_memory() {
+fn scripts_that_exceed_the_memory_limit_are_aborted() {
     for source in [
         "local s = 'a' while true do s = s .. s end",
         "local t = {} for n = 1, 60 do t = {t, t} end return t",
         "local t = {} t[1] = t return t",
         "local s, t = ('a'):rep(1e6), {} for n = 1, 100 do t[n] = s end return t",
     ] {
-        let result = sandbox::run(&mut trial(source, &[]));
+        let result = sandbox::run(&mut attempt(source, &[]));
         assert!(result.is_err(), "{source} would count");
         assert_fails(result, "bytes; it has changed nothing", source);
     }
 }
 
 #[test]
-fn functions_refuse_what_would_keep_them_in_c() {
-    for (source, words) in [
+fn library_functions_reject_input_that_would_block_in_c() {
+    for (source, expected) in [
         ("table.insert({}, -2^31, 1)", "out of bounds"),
         ("return unpack({}, -2^31, 2^31 - 1)", "out of bounds"),
         ("error(#(''):rep(2^31 - 1) .. ' bytes')", "0 bytes"),
@@ -104,36 +104,37 @@ fn functions_refuse_what_would_keep_them_in_c() {
             "may write and publish",
         ),
     ] {
-        assert_fails(sandbox::run(&mut trial(source, &[])), words, source);
+        assert_fails(sandbox::run(&mut attempt(source, &[])), expected, source);
     }
 }
 
 #[test]
-fn a_script_reaches_nothing_outside() {
+fn a_script_cannot_escape_the_sandbox() {
     let source = "local names = {} for name in pairs(_G) do names[#names + 1] = name end \
         table.sort(names) return {table.concat(names, ' '), type(string.dump), type(string.gfind)}";
     let names = "ARGV KEYS _G _VERSION assert cjson error getmetatable ipairs math next pairs pcall rawequal rawget \
         rawset redis select setmetatable string table tonumber tostring type unpack xpcall";
     let expected = [names, "nil", "nil"].map(Resp::bulk).to_vec();
-    assert_eq!(sandbox::run(&mut trial(source, &[])), Ok(Resp::Array(expected)));
+    assert_eq!(sandbox::run(&mut attempt(source, &[])), Ok(Resp::Array(expected)));
     let compiled = mlua::Lua::new().load("return 1").into_function().expect("Lua").dump(true);
-    let checked = sandbox::check(&ScriptText::new(&compiled).expect("short"));
+    let checked = sandbox::check_syntax(&Script::new(&compiled).expect("short"));
     assert_fails(checked.map(|()| Resp::OK), "Error compiling", "compiled code");
 }
 
 #[test]
-fn a_script_leaves_nothing_to_the_next() {
+fn scripts_share_no_state() {
     let source = "local before = ('a'):upper() string.upper = string.lower return before";
     for _ in 0..2 {
-        assert_eq!(sandbox::run(&mut trial(source, &[])), Ok(Resp::bulk("A")));
+        assert_eq!(sandbox::run(&mut attempt(source, &[])), Ok(Resp::bulk("A")));
     }
 }
 
 #[test]
-fn a_key_that_was_not_read_stops_a_script_even_within_pcall() {
-    let mut trial = trial("pcall(redis.pcall, 'get', 'k') redis.call('publish', 'c', 'm')", &[]);
-    assert!(sandbox::run(&mut trial).is_err());
-    assert_eq!((trial.lacking.len(), trial.messages.len()), (1, 0));
+fn a_missing_key_aborts_a_script_even_inside_pcall() {
+    let mut attempt =
+        attempt("pcall(redis.pcall, 'get', 'k') redis.call('publish', 'c', 'm')", &[]);
+    assert!(sandbox::run(&mut attempt).is_err());
+    assert_eq!((attempt.missing_keys.len(), attempt.messages.len()), (1, 0));
 }
 
 /// Tells what each function with patterns makes of a text.
@@ -149,12 +150,12 @@ const ALL_SEARCHES: &str = "local text, pattern, told = ARGV[1], ARGV[2], {}
 fn pattern() -> impl Strategy<Value = String> {
     let set =
         select(&["a", "b", ".", "%d", "%A", "%s", "%.", "[ab]", "[^a]", "[]0-9-]", "[%p ]"][..]);
-    let run = (set, select(&["", "", "*", "+", "-", "?"][..]))
-        .prop_map(|(set, sign)| [set, sign].concat());
+    let repetition = (set, select(&["", "", "*", "+", "-", "?"][..]))
+        .prop_map(|(set, quantifier)| [set, quantifier].concat());
     let item = prop_oneof![
-        4 => run.clone(),
-        2 => (run.clone(), run.clone()).prop_map(|(a, b)| format!("({a}{b})")),
-        1 => run.prop_map(|run| format!("(({run})b?)")),
+        4 => repetition.clone(),
+        2 => (repetition.clone(), repetition.clone()).prop_map(|(a, b)| format!("({a}{b})")),
+        1 => repetition.prop_map(|repetition| format!("(({repetition})b?)")),
         2 => select(&["()", "%b()", "%baa", "%f[%a]", "%f[%z]", "^", "$"][..]).prop_map(str::to_owned),
     ];
     let first = select(&["", "", "^", "(a?.)%1"][..]);
@@ -166,11 +167,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn patterns_find_what_those_of_lua_find(text in "[aab1 .()-]{0,9}", pattern in pattern()) {
+    fn patterns_match_like_those_of_lua(text in "[aab1 .()-]{0,9}", pattern in pattern()) {
         let lua = mlua::Lua::new();
         lua.globals().set("ARGV", [&*text, &*pattern]).expect("a global");
         let expected: String = lua.load(ALL_SEARCHES).eval().expect("a sound pattern");
-        let found = sandbox::run(&mut trial(ALL_SEARCHES, &[&text, &pattern]));
+        let found = sandbox::run(&mut attempt(ALL_SEARCHES, &[&text, &pattern]));
         prop_assert_eq!(found, Ok(Resp::bulk(expected)));
     }
 }

@@ -7,20 +7,21 @@ use tokio::task::coop::consume_budget;
 
 use super::QueuedCommand;
 use crate::protocol::value::{KeySpace, ValueGuard};
+use crate::redis::cluster_wide::ClusterWideCommand;
 use crate::redis::commands::CommandKind;
-use crate::redis::errors::{ANSWER_BYTES_MAX, long_answer};
+use crate::redis::errors::{REPLY_BYTES_MAX, reply_too_large};
 use crate::redis::resp::Resp;
 use crate::redis::session::RedisSession;
-use crate::redis::surveys::RedisSurvey;
 use crate::redis::values::{
-    PlanAnswers, ValueCall, ValuePlan, WatchedKeys, database, run_plans, watched_beside,
+    PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, run_plans,
+    watched_in_same_slots,
 };
 
 /// An answer of so many bytes is always given: it may tell what a write has done.
-const SHORT_ANSWER_BYTES: usize = 256;
+const SMALL_REPLY_BYTES: usize = 256;
 const NOT_PUBLISHED: Resp =
-    Resp::fixed_error("ERR not published, because a command of the transaction has failed");
-const CHANGED_BETWEEN_PARTS: Resp = Resp::fixed_error(
+    Resp::static_error("ERR not published, because a command of the transaction has failed");
+const CHANGED_BETWEEN_SEGMENTS: Resp = Resp::static_error(
     "ERR not run, because a watched key has changed after the first commands of the transaction",
 );
 
@@ -30,27 +31,27 @@ pub(super) async fn run_queued(
     queued: &[QueuedCommand],
     watched: WatchedKeys,
 ) -> Resp {
-    let selected = session.database;
-    let mut exec = Exec { session, watched, answers: Vec::new(), bytes: 0 };
-    let Err(halt) = exec.run(queued).await else { return Resp::Array(exec.answers) };
-    let has_acted = queued[..exec.answers.len()].iter().any(QueuedCommand::acts);
-    if !has_acted {
-        exec.session.database = selected;
+    let selected_database = session.database;
+    let mut exec = Exec { session, watched, replies: Vec::new(), bytes: 0 };
+    let Err(reason) = exec.run(queued).await else { return Resp::Array(exec.replies) };
+    let has_side_effects = queued[..exec.replies.len()].iter().any(QueuedCommand::has_side_effects);
+    if !has_side_effects {
+        exec.session.database = selected_database;
     }
-    let for_the_rest = match halt {
-        Halt::Changed if !has_acted => return Resp::NilArray,
-        Halt::Failed(error) if !has_acted => return error,
-        Halt::Changed => CHANGED_BETWEEN_PARTS,
-        Halt::Failed(error) => error,
+    let remaining_reply = match reason {
+        AbortReason::WatchedKeyChanged if !has_side_effects => return Resp::NilArray,
+        AbortReason::Failed(error) if !has_side_effects => return error,
+        AbortReason::WatchedKeyChanged => CHANGED_BETWEEN_SEGMENTS,
+        AbortReason::Failed(error) => error,
     };
-    exec.answers.resize(queued.len(), for_the_rest);
-    Resp::Array(exec.answers)
+    exec.replies.resize(queued.len(), remaining_reply);
+    Resp::Array(exec.replies)
 }
 
 /// Why a transaction doesn't go on.
-enum Halt {
+enum AbortReason {
     /// A watched key has changed.
-    Changed,
+    WatchedKeyChanged,
     /// The cluster couldn't run the commands that a watched key guards.
     Failed(Resp),
 }
@@ -60,88 +61,95 @@ struct Exec<'a> {
     session: &'a mut RedisSession,
     /// The watched keys that it hasn't written yet.
     watched: WatchedKeys,
-    answers: Vec<Resp>,
+    replies: Vec<Resp>,
     /// The bytes of the answers.
     bytes: usize,
 }
 
 impl Exec<'_> {
-    async fn run(&mut self, queued: &[QueuedCommand]) -> Result<(), Halt> {
+    async fn run(&mut self, queued: &[QueuedCommand]) -> Result<(), AbortReason> {
         if queued.is_empty() {
-            return self.run_part(&[]).await;
+            return self.run_segment(&[]).await;
         }
-        for part in queued.split_inclusive(QueuedCommand::parts_transaction) {
-            self.run_part(part).await?;
+        for segment in queued.split_inclusive(QueuedCommand::splits_transaction) {
+            self.run_segment(segment).await?;
         }
         Ok(())
     }
 
     /// Runs the commands on values, and then the others.
-    async fn run_part(&mut self, part: &[QueuedCommand]) -> Result<(), Halt> {
-        let plans = self.plans(part);
-        let guards = self.guards(part, &plans);
-        let ran = run_plans(&self.session.door.parts.store, &plans, &guards).await;
-        let PlanAnswers { answers, failure, written } =
-            ran.map_err(Halt::Failed)?.ok_or(Halt::Changed)?;
+    async fn run_segment(&mut self, segment: &[QueuedCommand]) -> Result<(), AbortReason> {
+        let plans = self.plans(segment);
+        let guards = self.guards(segment, &plans);
+        let result = run_plans(&self.session.service.context.store, &plans, &guards).await;
+        let PlanReplies { replies, failure, written } =
+            result.map_err(AbortReason::Failed)?.ok_or(AbortReason::WatchedKeyChanged)?;
         written.iter().for_each(|key| _ = self.watched.remove(key));
-        let mut planned = answers.into_iter();
-        for queued in part {
+        let mut plan_replies = replies.into_iter();
+        for queued in segment {
             consume_budget().await;
-            let answer = match queued.command.kind {
+            let reply = match queued.command.kind {
                 CommandKind::Read(_) | CommandKind::Write(_) => {
-                    let Some(answer) = planned.next() else { continue };
-                    answer
+                    let Some(reply) = plan_replies.next() else { continue };
+                    reply
                 }
                 // The message may announce a write that has failed.
                 CommandKind::Publish(_) if failure.is_some() => NOT_PUBLISHED,
                 CommandKind::Script => {
-                    let reply = self.session.run_script(&queued.words(), &mut self.watched).await;
-                    reply.ok_or(Halt::Changed)?
+                    let script_reply =
+                        self.session.run_script(&queued.args(), &mut self.watched).await;
+                    script_reply.ok_or(AbortReason::WatchedKeyChanged)?
                 }
-                _ => self.session.answer(queued.command, &queued.words()).await,
+                _ => self.session.execute(queued.command, &queued.args()).await,
             };
-            if let CommandKind::Survey(RedisSurvey::Flush { all }) = queued.command.kind
-                && !matches!(answer, Resp::Error(_))
+            if let CommandKind::ClusterWide(ClusterWideCommand::Flush { all }) = queued.command.kind
+                && !matches!(reply, Resp::Error(_))
             {
                 let flushed = KeySpace::Database(self.session.database);
                 self.watched.retain(|key, _| !all && key.space() != flushed);
             }
-            self.push(answer);
+            self.push(reply);
         }
         Ok(())
     }
 
     /// A plan for each command on values.
-    fn plans(&self, part: &[QueuedCommand]) -> Vec<ValuePlan> {
-        let (mut call, mut plans) = (self.session.call(&[]), Vec::new());
-        for queued in part {
-            let words = queued.words();
+    fn plans(&self, segment: &[QueuedCommand]) -> Vec<ValuePlan> {
+        let (mut call, mut plans) = (self.session.value_call(&[]), Vec::new());
+        for queued in segment {
+            let args = queued.args();
             if let CommandKind::Read(plan) | CommandKind::Write(plan) = queued.command.kind {
                 plans.push(
-                    plan(&ValueCall { words: &words, ..call }).unwrap_or_else(ValuePlan::failed),
+                    plan(&ValueCall { args: &args, ..call }).unwrap_or_else(ValuePlan::failed),
                 );
             } else if queued.command.name == "select" {
-                call.database = database(words[1]).unwrap_or(call.database);
+                call.database = parse_database(args[1]).unwrap_or(call.database);
             }
         }
         plans
     }
 
     /// The guards of the next part, which has these plans.
-    fn guards(&self, part: &[QueuedCommand], plans: &[ValuePlan]) -> Vec<ValueGuard> {
-        let watched: BTreeMap<_, _> = match self.answers.is_empty() {
+    fn guards(&self, segment: &[QueuedCommand], plans: &[ValuePlan]) -> Vec<ValueGuard> {
+        let watched: BTreeMap<_, _> = match self.replies.is_empty() {
             true => self.watched.iter().collect(),
             false => {
-                let writes = part.iter().filter_map(|queued| match queued.command.kind {
+                let writes = segment.iter().filter_map(|queued| match queued.command.kind {
                     CommandKind::Read(_) => Some(false),
                     CommandKind::Write(_) => Some(true),
                     _ => None,
                 });
                 let writing = plans.iter().zip(writes).filter(|(_, writes)| *writes);
                 let written = writing.flat_map(|(plan, _)| plan.keys());
-                let beside = watched_beside(&self.watched, written, &self.session.door.parts.store);
+                let in_same_slots = watched_in_same_slots(
+                    &self.watched,
+                    written,
+                    &self.session.service.context.store,
+                );
                 let used = plans.iter().flat_map(ValuePlan::keys);
-                used.filter_map(|key| self.watched.get_key_value(key)).chain(beside).collect()
+                used.filter_map(|key| self.watched.get_key_value(key))
+                    .chain(in_same_slots)
+                    .collect()
             }
         };
         watched
@@ -151,10 +159,10 @@ impl Exec<'_> {
     }
 
     /// Notes the next answer. Once all are too large, errors take the place of the long ones.
-    fn push(&mut self, answer: Resp) {
-        let bytes = answer.bytes();
+    fn push(&mut self, reply: Resp) {
+        let bytes = reply.encoded_size();
         self.bytes += bytes;
-        let fits = self.bytes <= ANSWER_BYTES_MAX || bytes <= SHORT_ANSWER_BYTES;
-        self.answers.push(if fits { answer } else { long_answer() });
+        let fits = self.bytes <= REPLY_BYTES_MAX || bytes <= SMALL_REPLY_BYTES;
+        self.replies.push(if fits { reply } else { reply_too_large() });
     }
 }

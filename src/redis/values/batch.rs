@@ -4,18 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 
-use super::commit::{REQUESTS_AT_ONCE, StepResult, commit, in_part, outcome_of_read};
-use super::{ContendedTries, ValueOverlay, ValuePlan};
+use super::commit::{
+    CONCURRENT_REQUESTS_MAX, StepResult, commit, outcome_of_read, partial_write_error,
+};
+use super::{ConflictRetry, ValueOverlay, ValuePlan};
 use crate::protocol::ids::Slot;
 use crate::protocol::value::{StepOutcome, ValueGuard, ValueKey, ValueStep};
-use crate::redis::errors::{ANSWER_BYTES_MAX, is_try_again, long_answer};
+use crate::redis::errors::{REPLY_BYTES_MAX, is_try_again, reply_too_large};
 use crate::redis::resp::Resp;
 use crate::store::Store;
 
 /// What plans have come to.
-pub(in crate::redis) struct PlanAnswers {
+pub(in crate::redis) struct PlanReplies {
     /// The answer of each.
-    pub answers: Vec<Resp>,
+    pub replies: Vec<Resp>,
     /// The first reason for which the cluster didn't do a part of them.
     pub failure: Option<Resp>,
     /// The keys that they are known to have changed.
@@ -24,13 +26,13 @@ pub(in crate::redis) struct PlanAnswers {
 
 /// The smallest part of a plan that can run by itself.
 #[derive(Clone, Copy)]
-enum Chore<'a> {
+enum Op<'a> {
     Step(&'a ValueStep),
     Computed(&'a ValuePlan),
 }
 
 #[derive(Clone)]
-enum ChoreEnd {
+enum OpResult {
     Step(StepOutcome),
     /// With those of its keys that are changed by then.
     Computed(Resp, Vec<ValueKey>),
@@ -39,10 +41,10 @@ enum ChoreEnd {
 
 /// Chores that run together.
 #[derive(Default)]
-struct ChoreGroup<'a> {
-    chores: Vec<Chore<'a>>,
+struct OpGroup<'a> {
+    ops: Vec<Op<'a>>,
     /// The place of each among all.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
 }
 
 /// Runs plans if no watched key has changed. Otherwise it returns `None`, and nothing is written.
@@ -50,52 +52,55 @@ pub(in crate::redis) async fn run_plans(
     store: &Store,
     plans: &[ValuePlan],
     watched: &[ValueGuard],
-) -> Result<Option<PlanAnswers>, Resp> {
-    let mut groups = grouped(store, plans, watched);
-    let mut ends = ChoreEnds::new(groups.values().map(|group| group.chores.len()).sum());
-    let tied = groups.remove(&None).unwrap_or_default();
-    match tied.run(store, watched).await {
+) -> Result<Option<PlanReplies>, Resp> {
+    let mut groups = group_by_slot(store, plans, watched);
+    let mut op_results = OpResults::new(groups.values().map(|group| group.ops.len()).sum());
+    let coupled = groups.remove(&None).unwrap_or_default();
+    match coupled.run(store, watched).await {
         Ok(None) => return Ok(None),
         Err(error) if !watched.is_empty() => return Err(error),
-        ran => ends.note(&tied, ran),
+        result => op_results.record(&coupled, result),
     }
     let groups: Vec<_> = groups.into_values().collect();
-    for groups in groups.chunks(REQUESTS_AT_ONCE) {
-        let runs: Vec<_> = groups.iter().map(|group| group.run(store, &[])).collect();
-        groups.iter().zip(join_all(runs).await).for_each(|(group, ran)| ends.note(group, ran));
+    for groups in groups.chunks(CONCURRENT_REQUESTS_MAX) {
+        let futures: Vec<_> = groups.iter().map(|group| group.run(store, &[])).collect();
+        groups
+            .iter()
+            .zip(join_all(futures).await)
+            .for_each(|(group, result)| op_results.record(group, result));
     }
-    Ok(Some(ends.answers(plans)))
+    Ok(Some(op_results.into_replies(plans)))
 }
 
 /// The chores of each slot; those of tied slots stand under `None`.
-fn grouped<'a>(
+fn group_by_slot<'a>(
     store: &Store,
     plans: &'a [ValuePlan],
     watched: &[ValueGuard],
-) -> BTreeMap<Option<Slot>, ChoreGroup<'a>> {
-    let mut tied: BTreeSet<_> = watched.iter().map(|guard| store.slot(&guard.key)).collect();
-    let mut chores = Vec::new();
+) -> BTreeMap<Option<Slot>, OpGroup<'a>> {
+    let mut coupled: BTreeSet<_> = watched.iter().map(|guard| store.slot(&guard.key)).collect();
+    let mut ops = Vec::new();
     for plan in plans {
         match plan {
-            ValuePlan::Steps(steps, _) => chores.extend(steps.iter().map(Chore::Step)),
+            ValuePlan::Steps(steps, _) => ops.extend(steps.iter().map(Op::Step)),
             ValuePlan::Computed(keys, _) if keys.is_empty() => {}
             ValuePlan::Computed(keys, _) => {
-                tied.extend(keys.iter().filter(|_| keys.len() > 1).map(|key| store.slot(key)));
-                chores.push(Chore::Computed(plan));
+                coupled.extend(keys.iter().filter(|_| keys.len() > 1).map(|key| store.slot(key)));
+                ops.push(Op::Computed(plan));
             }
         }
     }
-    let mut groups = BTreeMap::<_, ChoreGroup<'_>>::new();
-    for (at, chore) in chores.into_iter().enumerate() {
-        let slot = chore.keys().first().map(|key| store.slot(key));
-        let group = groups.entry(slot.filter(|slot| !tied.contains(slot))).or_default();
-        group.chores.push(chore);
-        group.places.push(at);
+    let mut groups = BTreeMap::<_, OpGroup<'_>>::new();
+    for (index, op) in ops.into_iter().enumerate() {
+        let slot = op.keys().first().map(|key| store.slot(key));
+        let group = groups.entry(slot.filter(|slot| !coupled.contains(slot))).or_default();
+        group.ops.push(op);
+        group.indexes.push(index);
     }
     groups
 }
 
-impl<'a> Chore<'a> {
+impl<'a> Op<'a> {
     fn keys(self) -> &'a [ValueKey] {
         match self {
             Self::Step(step) => std::slice::from_ref(&step.key),
@@ -108,33 +113,33 @@ impl<'a> Chore<'a> {
         if let Self::Step(step) = self { Some((*step).clone()) } else { None }
     }
 
-    fn run_on(self, values: &mut ValueOverlay) -> ChoreEnd {
+    fn run_on(self, values: &mut ValueOverlay) -> OpResult {
         match self {
-            Self::Step(step) => ChoreEnd::Step(values.run(step)),
+            Self::Step(step) => OpResult::Step(values.run(step)),
             Self::Computed(plan) => {
-                let answer = plan.run_on(values);
+                let reply = plan.run_on(values);
                 let written = plan.keys().filter(|key| values.has_written(key));
-                ChoreEnd::Computed(answer, written.cloned().collect())
+                OpResult::Computed(reply, written.cloned().collect())
             }
         }
     }
 }
 
 /// The end of each chore of a group; `None` if a watched key has changed.
-type GroupResult = Result<Option<Vec<ChoreEnd>>, Resp>;
+type GroupResult = Result<Option<Vec<OpResult>>, Resp>;
 
-impl ChoreGroup<'_> {
+impl OpGroup<'_> {
     async fn run(&self, store: &Store, watched: &[ValueGuard]) -> GroupResult {
-        let steps: Option<Vec<_>> = self.chores.iter().map(Chore::step).collect();
+        let steps: Option<Vec<_>> = self.ops.iter().map(Op::step).collect();
         match steps {
             Some(steps) if watched.is_empty() && steps.len() == 1 && !steps[0].writes() => {
                 let state = store.read(steps[0].key.clone()).await?;
-                Ok(Some(vec![ChoreEnd::Step(outcome_of_read(state))]))
+                Ok(Some(vec![OpResult::Step(outcome_of_read(state))]))
             }
             Some(steps) => {
-                let end = |it: StepResult| it.map_or_else(ChoreEnd::Failed, ChoreEnd::Step);
+                let to_result = |it: StepResult| it.map_or_else(OpResult::Failed, OpResult::Step);
                 let results = commit(store, watched.to_vec(), steps).await?;
-                Ok(results.map(|results| results.into_iter().map(end).collect()))
+                Ok(results.map(|results| results.into_iter().map(to_result).collect()))
             }
             None => Box::pin(self.compute(store, watched)).await,
         }
@@ -142,92 +147,92 @@ impl ChoreGroup<'_> {
 
     async fn compute(&self, store: &Store, watched: &[ValueGuard]) -> GroupResult {
         let mut keys: Vec<_> = watched.iter().map(|guard| &guard.key).collect();
-        self.chores.iter().for_each(|chore| keys.extend(chore.keys()));
-        let mut attempts = ContendedTries::default();
+        self.ops.iter().for_each(|op| keys.extend(op.keys()));
+        let mut retry = ConflictRetry::default();
         loop {
             let mut values = ValueOverlay::default();
             values.load(store, keys.clone()).await?;
             if !watched.iter().all(|guard| values.satisfies(guard)) {
                 return Ok(None);
             }
-            let ends = (self.chores.iter())
-                .map(|chore| values.check_size().map(|()| chore.run_on(&mut values)))
+            let op_results = (self.ops.iter())
+                .map(|op| values.check_size().map(|()| op.run_on(&mut values)))
                 .collect::<Result<_, _>>()?;
             if values.commit(store).await? {
-                return Ok(Some(ends));
+                return Ok(Some(op_results));
             }
-            attempts.again().await?;
+            retry.backoff().await?;
         }
     }
 }
 
 /// The ends of all chores, in their order.
-struct ChoreEnds {
-    ends: Vec<ChoreEnd>,
+struct OpResults {
+    op_results: Vec<OpResult>,
     /// The bytes of the values in them.
     bytes: usize,
     written: Vec<ValueKey>,
 }
 
-impl ChoreEnds {
-    fn new(chores: usize) -> Self {
-        Self { ends: vec![ChoreEnd::Failed(Resp::Nil); chores], bytes: 0, written: Vec::new() }
+impl OpResults {
+    fn new(ops: usize) -> Self {
+        Self { op_results: vec![OpResult::Failed(Resp::Nil); ops], bytes: 0, written: Vec::new() }
     }
 
-    fn note(&mut self, group: &ChoreGroup<'_>, ran: GroupResult) {
-        let ends =
-            ran.unwrap_or_else(|error| Some(vec![ChoreEnd::Failed(error); group.chores.len()]));
-        let chores = group.places.iter().zip(&group.chores);
-        for ((at, chore), mut end) in chores.zip(ends.into_iter().flatten()) {
-            match (chore, &mut end) {
-                (Chore::Step(step), ChoreEnd::Step(it)) if step.writes() && it.is_done() => {
+    fn record(&mut self, group: &OpGroup<'_>, result: GroupResult) {
+        let op_results =
+            result.unwrap_or_else(|error| Some(vec![OpResult::Failed(error); group.ops.len()]));
+        let ops = group.indexes.iter().zip(&group.ops);
+        for ((index, op), mut op_result) in ops.zip(op_results.into_iter().flatten()) {
+            match (op, &mut op_result) {
+                (Op::Step(step), OpResult::Step(it)) if step.writes() && it.is_done() => {
                     self.written.push(step.key.clone());
                 }
-                (_, ChoreEnd::Computed(_, written)) => self.written.append(written),
+                (_, OpResult::Computed(_, written)) => self.written.append(written),
                 _ => {}
             }
-            if let ChoreEnd::Step(StepOutcome { before: Some(value), .. }) = &end {
+            if let OpResult::Step(StepOutcome { previous: Some(value), .. }) = &op_result {
                 self.bytes += value.bytes.len();
-                if self.bytes > ANSWER_BYTES_MAX && !value.bytes.is_empty() {
-                    end = ChoreEnd::Failed(long_answer());
+                if self.bytes > REPLY_BYTES_MAX && !value.bytes.is_empty() {
+                    op_result = OpResult::Failed(reply_too_large());
                 }
             }
-            self.ends[*at] = end;
+            self.op_results[*index] = op_result;
         }
     }
 
-    fn answers(self, plans: &[ValuePlan]) -> PlanAnswers {
-        let failure = self.ends.iter().find_map(|end| match end {
-            ChoreEnd::Failed(error) => Some(error.clone()),
+    fn into_replies(self, plans: &[ValuePlan]) -> PlanReplies {
+        let failure = self.op_results.iter().find_map(|op_result| match op_result {
+            OpResult::Failed(error) => Some(error.clone()),
             _ => None,
         });
-        let mut ends = self.ends.into_iter();
-        let answers = plans.iter().map(|plan| answer(plan, &mut ends)).collect();
-        PlanAnswers { answers, failure, written: self.written }
+        let mut op_results = self.op_results.into_iter();
+        let replies = plans.iter().map(|plan| build_reply(plan, &mut op_results)).collect();
+        PlanReplies { replies, failure, written: self.written }
     }
 }
 
 /// The answer of a plan, whose ends come next.
-fn answer(plan: &ValuePlan, ends: &mut impl Iterator<Item = ChoreEnd>) -> Resp {
+fn build_reply(plan: &ValuePlan, op_results: &mut impl Iterator<Item = OpResult>) -> Resp {
     if plan.keys().next().is_none() {
         return plan.run_on(&mut ValueOverlay::default());
     }
-    let (mut outcomes, mut whole) = (Vec::new(), None);
-    let chores = if let ValuePlan::Steps(steps, _) = plan { steps.len() } else { 1 };
-    for end in ends.take(chores) {
-        match end {
-            ChoreEnd::Step(outcome) => outcomes.push(outcome),
-            ChoreEnd::Computed(answer, _) | ChoreEnd::Failed(answer) => {
+    let (mut outcomes, mut final_reply) = (Vec::new(), None);
+    let ops = if let ValuePlan::Steps(steps, _) = plan { steps.len() } else { 1 };
+    for op_result in op_results.take(ops) {
+        match op_result {
+            OpResult::Step(outcome) => outcomes.push(outcome),
+            OpResult::Computed(reply, _) | OpResult::Failed(reply) => {
                 // If one slot has refused, the outcome in another may still be unknown.
-                whole = whole.filter(|first| !is_try_again(first)).or(Some(answer));
+                final_reply = final_reply.filter(|first| !is_try_again(first)).or(Some(reply));
             }
         }
     }
-    match (plan, whole) {
-        (ValuePlan::Steps(_, shape), None) => shape.answer(outcomes.into_iter()),
+    match (plan, final_reply) {
+        (ValuePlan::Steps(_, reply_kind), None) => reply_kind.build(outcomes.into_iter()),
         (ValuePlan::Steps(steps, _), Some(error)) if steps[0].writes() && !outcomes.is_empty() => {
-            in_part(error)
+            partial_write_error(error)
         }
-        (_, whole) => whole.unwrap_or(Resp::Nil),
+        (_, final_reply) => final_reply.unwrap_or(Resp::Nil),
     }
 }

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::protocol::ids::Slot;
 use crate::protocol::value::{
-    StepEnd, StepOutcome, Transaction, ValueGuard, ValueKey, ValueState, ValueStep,
+    StepOutcome, StepStatus, Transaction, ValueGuard, ValueKey, ValueState, ValueStep,
 };
 use crate::redis::resp::Resp;
 use crate::store::Store;
 
 /// Requests of one command that are under way together.
-pub(super) const REQUESTS_AT_ONCE: usize = 256;
+pub(super) const CONCURRENT_REQUESTS_MAX: usize = 256;
 
-const CHANGED_BETWEEN_SLOTS: Resp = Resp::fixed_error(
+const CHANGED_BETWEEN_SLOTS: Resp = Resp::static_error(
     "ERR another client changed a key between the writes to two slots; keys with the same {tag} change together",
 );
 
@@ -21,10 +21,10 @@ pub(super) type StepResult = Result<StepOutcome, Resp>;
 
 /// The steps and guards of one slot.
 #[derive(Default)]
-struct SlotShare {
+struct SlotBatch {
     transaction: Transaction,
     /// The place of each step among all.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
 }
 
 /// The result of each step; `None` if a guard didn't hold before anything was written. After an error of the whole, no
@@ -35,25 +35,25 @@ pub(super) async fn commit(
     steps: Vec<ValueStep>,
 ) -> Result<Option<Vec<StepResult>>, Resp> {
     let mut results = vec![Err(CHANGED_BETWEEN_SLOTS); steps.len()];
-    let mut shares = by_slot(store, guards, steps);
-    let is_one_run = shares.len() == 1 && !results.is_empty();
-    if !is_one_run && !guards_hold(store, &shares).await? {
+    let mut batches = group_by_slot(store, guards, steps);
+    let is_single_transaction = batches.len() == 1 && !results.is_empty();
+    if !is_single_transaction && !guards_hold(store, &batches).await? {
         return Ok(None);
     }
-    shares.retain(|share| !share.places.is_empty());
+    batches.retain(|batch| !batch.indexes.is_empty());
     // A value that moves is written before it is deleted. Apart from that, all clients go through the slots in one order,
     // so that those with the same keys meet in the first.
-    shares.sort_by_key(|share| {
-        let Transaction { guards, steps } = &share.transaction;
-        (!steps.iter().any(|step| step.edit.adds()), guards.is_empty())
+    batches.sort_by_key(|batch| {
+        let Transaction { guards, steps } = &batch.transaction;
+        (!steps.iter().any(|step| step.edit.may_grow()), guards.is_empty())
     });
-    for (turn, SlotShare { transaction, places }) in shares.into_iter().enumerate() {
+    for (position, SlotBatch { transaction, indexes }) in batches.into_iter().enumerate() {
         match store.run(transaction).await {
             Ok(Some(outcomes)) => {
-                places.into_iter().zip(outcomes).for_each(|(at, it)| results[at] = Ok(it));
+                indexes.into_iter().zip(outcomes).for_each(|(index, it)| results[index] = Ok(it));
             }
-            Ok(None) if turn == 0 => return Ok(None),
-            Err(error) if turn == 0 => return Err(error.into()),
+            Ok(None) if position == 0 => return Ok(None),
+            Err(error) if position == 0 => return Err(error.into()),
             Ok(None) => break,
             Err(error) => {
                 let not_run = results.iter_mut().filter(|result| result.is_err());
@@ -65,21 +65,21 @@ pub(super) async fn commit(
     Ok(Some(results))
 }
 
-fn by_slot(store: &Store, guards: Vec<ValueGuard>, steps: Vec<ValueStep>) -> Vec<SlotShare> {
-    let mut shares = BTreeMap::<Slot, SlotShare>::new();
+fn group_by_slot(store: &Store, guards: Vec<ValueGuard>, steps: Vec<ValueStep>) -> Vec<SlotBatch> {
+    let mut batches = BTreeMap::<Slot, SlotBatch>::new();
     for guard in guards {
-        shares.entry(store.slot(&guard.key)).or_default().transaction.guards.push(guard);
+        batches.entry(store.slot(&guard.key)).or_default().transaction.guards.push(guard);
     }
-    for (at, step) in steps.into_iter().enumerate() {
-        let share = shares.entry(store.slot(&step.key)).or_default();
-        share.transaction.steps.push(step);
-        share.places.push(at);
+    for (index, step) in steps.into_iter().enumerate() {
+        let batch = batches.entry(store.slot(&step.key)).or_default();
+        batch.transaction.steps.push(step);
+        batch.indexes.push(index);
     }
-    shares.into_values().collect()
+    batches.into_values().collect()
 }
 
-async fn guards_hold(store: &Store, shares: &[SlotShare]) -> Result<bool, Resp> {
-    let guards: Vec<_> = shares.iter().flat_map(|share| &share.transaction.guards).collect();
+async fn guards_hold(store: &Store, batches: &[SlotBatch]) -> Result<bool, Resp> {
+    let guards: Vec<_> = batches.iter().flat_map(|batch| &batch.transaction.guards).collect();
     let keys = guards.iter().map(|guard| guard.key.clone()).collect();
     let (mut guards, mut hold) = (guards.into_iter(), true);
     let compare = |_, state: ValueState| {
@@ -94,15 +94,15 @@ async fn guards_hold(store: &Store, shares: &[SlotShare]) -> Result<bool, Resp> 
 pub(in crate::redis) async fn read_keys(
     store: &Store,
     keys: Vec<ValueKey>,
-    mut take: impl FnMut(ValueKey, ValueState) -> Result<(), Resp>,
+    mut on_read: impl FnMut(ValueKey, ValueState) -> Result<(), Resp>,
 ) -> Result<(), Resp> {
-    for keys in keys.chunks(REQUESTS_AT_ONCE) {
+    for keys in keys.chunks(CONCURRENT_REQUESTS_MAX) {
         let mut reads = Vec::with_capacity(keys.len());
         for key in keys {
-            reads.push(store.read_behind(reads.last(), key.clone()));
+            reads.push(store.read_after(reads.last(), key.clone()));
         }
         for (key, read) in keys.iter().zip(reads) {
-            take(key.clone(), read.await?)?;
+            on_read(key.clone(), read.await?)?;
         }
     }
     Ok(())
@@ -110,12 +110,12 @@ pub(in crate::redis) async fn read_keys(
 
 /// The outcome of a step that only reads.
 pub(in crate::redis) fn outcome_of_read(state: ValueState) -> StepOutcome {
-    StepOutcome { end: StepEnd::Done(0), before: state.value }
+    StepOutcome { status: StepStatus::Done(0), previous: state.value }
 }
 
 /// An error of a command that has written to other slots. It begins with `ERR`, because libraries repeat a command after
 /// `TRYAGAIN`.
-pub(super) fn in_part(error: Resp) -> Resp {
+pub(super) fn partial_write_error(error: Resp) -> Resp {
     let Resp::Error(text) = &error else { return error };
     let cause = text.strip_prefix("ERR ").unwrap_or(text);
     Resp::error(format!("ERR {cause} (keys of other slots were written)"))
@@ -127,11 +127,16 @@ mod tests {
     use crate::store::StoreError;
 
     #[test]
-    fn no_library_repeats_a_command_that_was_written_in_part() {
-        for error in
-            [StoreError::Busy, StoreError::NoReplica, StoreError::NoMemory, StoreError::Unknown]
-        {
-            let Resp::Error(text) = in_part(error.into()) else { panic!("an error stays one") };
+    fn a_partial_write_is_never_reported_as_retryable() {
+        for error in [
+            StoreError::Busy,
+            StoreError::NoReplica,
+            StoreError::NoMemory,
+            StoreError::OutcomeUnknown,
+        ] {
+            let Resp::Error(text) = partial_write_error(error.into()) else {
+                panic!("an error stays one")
+            };
             assert!(text.starts_with("ERR ") && !text.starts_with("ERR ERR"), "{text}");
         }
     }

@@ -3,37 +3,40 @@
 use crate::redis::resp::Resp;
 
 /// The places behind the point.
-const PLACES: usize = 17;
+const DECIMAL_PLACES: usize = 17;
 /// Longest number, as in Redis.
 const NUMBER_BYTES_MAX: usize = 5 << 10;
 
 /// The sum of two numbers, without an exponent.
-pub(super) fn sum(one: &[u8], other: &[u8]) -> Result<String, Resp> {
-    let rough = float(one)? + float(other)?;
-    if !rough.is_finite() {
-        return Err(Resp::fixed_error("ERR increment would produce NaN or Infinity"));
+pub(super) fn sum(left: &[u8], right: &[u8]) -> Result<String, Resp> {
+    let approximate = parse_float(left)? + parse_float(right)?;
+    if !approximate.is_finite() {
+        return Err(Resp::static_error("ERR increment would produce NaN or Infinity"));
     }
-    let exact = fixed(one).zip(fixed(other)).and_then(|(one, other)| one.checked_add(other));
-    let Some(exact) = exact else { return Ok(rough.to_string()) };
-    let digits = format!("{:0>width$}", exact.unsigned_abs(), width = PLACES + 1);
-    let (whole, places) = digits.split_at(digits.len() - PLACES);
-    let text = format!("{}{whole}.{places}", if exact < 0 { "-" } else { "" });
+    let exact = parse_fixed_point(left)
+        .zip(parse_fixed_point(right))
+        .and_then(|(left, right)| left.checked_add(right));
+    let Some(exact) = exact else { return Ok(approximate.to_string()) };
+    let digits = format!("{:0>width$}", exact.unsigned_abs(), width = DECIMAL_PLACES + 1);
+    let (integer, fraction) = digits.split_at(digits.len() - DECIMAL_PLACES);
+    let text = format!("{}{integer}.{fraction}", if exact < 0 { "-" } else { "" });
     Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned())
 }
 
-fn float(word: &[u8]) -> Result<f64, Resp> {
-    let text = str::from_utf8(word).ok().filter(|text| text.len() < NUMBER_BYTES_MAX);
+fn parse_float(arg: &[u8]) -> Result<f64, Resp> {
+    let text = str::from_utf8(arg).ok().filter(|text| text.len() < NUMBER_BYTES_MAX);
     let number = text.and_then(|text| text.parse().ok()).filter(|number: &f64| !number.is_nan());
-    number.ok_or(Resp::fixed_error("ERR value is not a valid float"))
+    number.ok_or(Resp::static_error("ERR value is not a valid float"))
 }
 
 /// A number in units of the last place.
-fn fixed(word: &[u8]) -> Option<i128> {
-    let text = str::from_utf8(word).ok()?;
+fn parse_fixed_point(arg: &[u8]) -> Option<i128> {
+    let text = str::from_utf8(arg).ok()?;
     let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, places) = number.split_once('.').unwrap_or((number, ""));
-    let digits: i128 = format!("{whole}{places}").parse().ok()?;
-    let shift = i64::from(exponent.parse::<i32>().ok()?) + PLACES as i64 - places.len() as i64;
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: i128 = format!("{integer}{fraction}").parse().ok()?;
+    let shift =
+        i64::from(exponent.parse::<i32>().ok()?) + DECIMAL_PLACES as i64 - fraction.len() as i64;
     let factor = 10_i128.checked_pow(shift.unsigned_abs().try_into().ok()?);
     match factor {
         _ if shift >= 0 => digits.checked_mul(factor?),
@@ -47,8 +50,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_have_no_noise_and_no_exponent() {
-        for [one, other, expected] in [
+    fn sums_have_no_rounding_noise_and_no_exponent() {
+        for [left, right, expected] in [
             ["0.1", "0.2", "0.3"],
             ["5.0e3", "2E2", "5200"],
             ["-.5", "+0.5", "0"],
@@ -57,7 +60,7 @@ mod tests {
             ["3.", "1e-300", "3"],
             ["1e22", "1", "10000000000000000000000"],
         ] {
-            assert_eq!(sum(one.as_bytes(), other.as_bytes()).as_deref(), Ok(expected));
+            assert_eq!(sum(left.as_bytes(), right.as_bytes()).as_deref(), Ok(expected));
         }
     }
 }

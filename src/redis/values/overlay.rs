@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::commit::{commit, in_part, read_keys};
+use super::commit::{commit, partial_write_error, read_keys};
 use crate::protocol::value::{
-    Lifespan, STEP_BYTES, StepOutcome, StoredValue, ValueEdit, ValueGuard, ValueKey, ValueState,
-    ValueStep, ValueVersion,
+    STEP_OVERHEAD_BYTES, StepOutcome, StoredValue, Ttl, ValueEdit, ValueGuard, ValueKey,
+    ValueState, ValueStep, ValueVersion,
 };
 use crate::redis::resp::Resp;
 use crate::store::Store;
@@ -18,17 +18,17 @@ const OVERLAY_BYTES_MAX: usize = 64 << 20;
 /// Bytes that the steps on one overlay may copy. A step on a long value copies all of it, and holds a thread meanwhile.
 const COPIED_BYTES_MAX: u64 = 512 << 20;
 /// For so long, a command is tried again while others change its keys.
-const CONTENDED_MAX: Duration = Duration::from_secs(5);
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// So many tries follow each other at once. After them, clients make way for each other by pauses.
-const EAGER_TRIES: u32 = 2;
+const IMMEDIATE_RETRIES: u32 = 2;
 /// The longest of these pauses.
-const PAUSE_MS_MAX: u32 = 16;
+const BACKOFF_MS_MAX: u32 = 16;
 
 /// The keys that a client watches, with the versions that they had then.
 pub type WatchedKeys = BTreeMap<ValueKey, ValueVersion>;
 
 /// The watched keys that guard these keys: those in the same slots.
-pub fn watched_beside<'w, 'k>(
+pub fn watched_in_same_slots<'w, 'k>(
     watched: &'w WatchedKeys,
     keys: impl Iterator<Item = &'k ValueKey>,
     store: &Store,
@@ -40,24 +40,24 @@ pub fn watched_beside<'w, 'k>(
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct ValueOverlay {
-    keys: BTreeMap<ValueKey, OverlaidKey>,
+    keys: BTreeMap<ValueKey, OverlayEntry>,
     /// Roughly the bytes of the keys and their values.
-    bytes: usize,
+    size_bytes: usize,
     /// The bytes of all values that steps have made.
     copied_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-struct OverlaidKey {
+struct OverlayEntry {
     /// The value as it is now, and the version that was read.
     state: ValueState,
     /// The end that the changes have given it; `None` = there was no change.
-    written: Option<Lifespan>,
+    written: Option<Ttl>,
 }
 
 impl ValueOverlay {
     /// Whether a key wasn't read yet.
-    pub fn lacks(&self, key: &ValueKey) -> bool {
+    pub fn is_missing(&self, key: &ValueKey) -> bool {
         !self.keys.contains_key(key)
     }
 
@@ -83,14 +83,15 @@ impl ValueOverlay {
         &mut self,
         store: &Store,
         keys: impl IntoIterator<Item = &'a ValueKey>,
-        kept: fn(ValueState) -> ValueState,
+        transform: fn(ValueState) -> ValueState,
     ) -> impl Future<Output = Result<(), Resp>> {
-        let lacking: BTreeSet<_> = keys.into_iter().filter(|key| self.lacks(key)).collect();
-        let lacking = lacking.into_iter().cloned().collect();
-        read_keys(store, lacking, move |key, state| {
-            let state = kept(state);
-            self.bytes += STEP_BYTES + key.name().len() + length(&state);
-            self.keys.insert(key, OverlaidKey { state, written: None });
+        let missing_keys: BTreeSet<_> =
+            keys.into_iter().filter(|key| self.is_missing(key)).collect();
+        let missing_keys = missing_keys.into_iter().cloned().collect();
+        read_keys(store, missing_keys, move |key, state| {
+            let state = transform(state);
+            self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&state);
+            self.keys.insert(key, OverlayEntry { state, written: None });
             self.check_size()
         })
     }
@@ -101,7 +102,7 @@ impl ValueOverlay {
             return Err(Resp::error(text));
         }
         let text = || format!("ERR the keys and values have more than {OVERLAY_BYTES_MAX} bytes");
-        (self.bytes <= OVERLAY_BYTES_MAX).then_some(()).ok_or_else(|| Resp::error(text()))
+        (self.size_bytes <= OVERLAY_BYTES_MAX).then_some(()).ok_or_else(|| Resp::error(text()))
     }
 
     /// The value of a key that was read.
@@ -115,8 +116,8 @@ impl ValueOverlay {
     }
 
     /// Whether one of these keys was read in another version.
-    pub fn contradicts(&self, watched: &WatchedKeys) -> bool {
-        let differs = |(key, read): (_, &OverlaidKey)| {
+    pub fn conflicts_with(&self, watched: &WatchedKeys) -> bool {
+        let differs = |(key, read): (_, &OverlayEntry)| {
             watched.get(key).is_some_and(|it| *it != read.state.version)
         };
         self.keys.iter().any(differs)
@@ -133,22 +134,23 @@ impl ValueOverlay {
     }
 
     /// Roughly the bytes of its keys and values.
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
     }
 
     /// Runs a step. A key that was not read counts as one that never had a value.
     pub fn run(&mut self, step: &ValueStep) -> StepOutcome {
         let key = self.keys.entry(step.key.clone()).or_default();
-        self.bytes -= length(&key.state);
+        self.size_bytes -= value_len(&key.state);
         let outcome = step.run(&mut key.state.value);
-        self.bytes += length(&key.state);
+        self.size_bytes += value_len(&key.state);
         if step.writes() && outcome.is_done() {
-            self.copied_bytes += if step.edit.adds() { length(&key.state) as u64 } else { 0 };
+            self.copied_bytes +=
+                if step.edit.may_grow() { value_len(&key.state) as u64 } else { 0 };
             key.written = Some(match step.edit {
-                ValueEdit::Set(_, end) | ValueEdit::End(end) if end != Lifespan::Unchanged => end,
-                _ if outcome.before.is_none() => Lifespan::Endless,
-                _ => key.written.unwrap_or(Lifespan::Unchanged),
+                ValueEdit::Set(_, ttl) | ValueEdit::SetTtl(ttl) if ttl != Ttl::Unchanged => ttl,
+                _ if outcome.previous.is_none() => Ttl::Infinite,
+                _ => key.written.unwrap_or(Ttl::Unchanged),
             });
         }
         outcome
@@ -158,10 +160,10 @@ impl ValueOverlay {
     pub async fn commit(self, store: &Store) -> Result<bool, Resp> {
         self.check_size()?;
         let (mut guards, mut steps) = (Vec::new(), Vec::new());
-        for (key, OverlaidKey { state, written }) in self.keys {
+        for (key, OverlayEntry { state, written }) in self.keys {
             guards.push(ValueGuard { key: key.clone(), version: state.version });
-            if let Some(lifespan) = written {
-                let edit = state.value.map(|value| ValueEdit::Set(value.bytes, lifespan));
+            if let Some(ttl) = written {
+                let edit = state.value.map(|value| ValueEdit::Set(value.bytes, ttl));
                 steps.push(ValueStep::new(key, edit.unwrap_or(ValueEdit::Delete)));
             }
         }
@@ -171,32 +173,32 @@ impl ValueOverlay {
         }
         let Some(outcomes) = commit(store, guards, steps).await? else { return Ok(false) };
         let failed = outcomes.into_iter().find_map(Result::err);
-        failed.map_or(Ok(true), |error| Err(in_part(error)))
+        failed.map_or(Ok(true), |error| Err(partial_write_error(error)))
     }
 }
 
-fn length(state: &ValueState) -> usize {
+fn value_len(state: &ValueState) -> usize {
     state.value.as_ref().map_or(0, |value| value.bytes.len())
 }
 
 /// Counts the tries of a command whose keys others change.
 #[derive(Debug, Default)]
-pub struct ContendedTries {
-    failed: u32,
+pub struct ConflictRetry {
+    failures: u32,
     first_failure: Option<Instant>,
 }
 
-impl ContendedTries {
+impl ConflictRetry {
     /// Waits for the time of the next try. Fails if there were enough.
-    pub async fn again(&mut self) -> Result<(), Resp> {
-        if self.first_failure.get_or_insert_with(Instant::now).elapsed() > CONTENDED_MAX {
+    pub async fn backoff(&mut self) -> Result<(), Resp> {
+        if self.first_failure.get_or_insert_with(Instant::now).elapsed() > CONFLICT_TIMEOUT {
             let text = "TRYAGAIN other clients keep changing the keys; nothing was written";
-            return Err(Resp::fixed_error(text));
+            return Err(Resp::static_error(text));
         }
-        self.failed += 1;
-        if self.failed > EAGER_TRIES {
-            let pause_ms = rand::random_range(0..self.failed.min(PAUSE_MS_MAX));
-            sleep(Duration::from_millis(pause_ms.into())).await;
+        self.failures += 1;
+        if self.failures > IMMEDIATE_RETRIES {
+            let backoff_ms = rand::random_range(0..self.failures.min(BACKOFF_MS_MAX));
+            sleep(Duration::from_millis(backoff_ms.into())).await;
         }
         Ok(())
     }

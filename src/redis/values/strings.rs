@@ -1,76 +1,74 @@
 //! The commands on strings: `GET`, `SET`, counters, and their relatives.
 use bytes::Bytes;
 
-use super::expiry::TimeScale;
-use super::shape::too_long;
-use super::{AnswerShape, ValueCall, ValuePlan, decimal};
-use crate::protocol::value::{
-    Condition, Lifespan, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueStep,
-};
+use super::expiry::TimeFormat;
+use super::reply::string_too_long;
+use super::{ReplyKind, ValueCall, ValuePlan, decimal};
+use crate::protocol::value::{Condition, Ttl, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueStep};
 use crate::redis::errors::{SYNTAX, wrong_arity};
 use crate::redis::resp::Resp;
 
-type Planned = Result<ValuePlan, Resp>;
+type PlanResult = Result<ValuePlan, Resp>;
 
-fn telling(key: ValueKey) -> ValueStep {
-    ValueStep::new(key, ValueEdit::Nothing).telling()
+fn read_step(key: ValueKey) -> ValueStep {
+    ValueStep::new(key, ValueEdit::ReadOnly).returning_previous()
 }
 
-pub(in crate::redis) fn get(call: &ValueCall<'_>) -> Planned {
-    Ok(ValuePlan::step(telling(call.key(1)?), AnswerShape::Value))
+pub(in crate::redis) fn get(call: &ValueCall<'_>) -> PlanResult {
+    Ok(ValuePlan::step(read_step(call.key(1)?), ReplyKind::Value))
 }
 
-pub(in crate::redis) fn mget(call: &ValueCall<'_>) -> Planned {
-    call.on_each_key(telling, AnswerShape::Values)
+pub(in crate::redis) fn mget(call: &ValueCall<'_>) -> PlanResult {
+    call.plan_per_key(read_step, ReplyKind::Values)
 }
 
-pub(in crate::redis) fn strlen(call: &ValueCall<'_>) -> Planned {
-    Ok(ValuePlan::step(telling(call.key(1)?), AnswerShape::Length))
+pub(in crate::redis) fn strlen(call: &ValueCall<'_>) -> PlanResult {
+    Ok(ValuePlan::step(read_step(call.key(1)?), ReplyKind::Length))
 }
 
-pub(in crate::redis) fn getrange(call: &ValueCall<'_>) -> Planned {
-    let range = AnswerShape::Range(call.number(2)?, call.number(3)?);
-    Ok(ValuePlan::step(telling(call.key(1)?), range))
+pub(in crate::redis) fn getrange(call: &ValueCall<'_>) -> PlanResult {
+    let range = ReplyKind::Range(call.integer(2)?, call.integer(3)?);
+    Ok(ValuePlan::step(read_step(call.key(1)?), range))
 }
 
 /// The options of `SET` and `GETEX`. Each may stand twice, but not beside one that contradicts it.
 #[derive(Default)]
 struct SetOptions<'a> {
-    when: Option<Condition>,
-    tells: bool,
-    end: Option<EndOption>,
+    condition: Option<Condition>,
+    returns_old_value: bool,
+    expiry: Option<ExpiryOption>,
     time: &'a [u8],
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum EndOption {
-    Timed(TimeScale),
-    Fixed(Lifespan),
+enum ExpiryOption {
+    Timed(TimeFormat),
+    Fixed(Ttl),
 }
 
 impl<'a> SetOptions<'a> {
-    fn read(words: &[&'a [u8]], of_set: bool) -> Result<Self, Resp> {
+    fn parse(args: &[&'a [u8]], is_set_command: bool) -> Result<Self, Resp> {
         fn choose<T: PartialEq>(option: &mut Option<T>, choice: T) -> Result<(), Resp> {
             (option.replace(choice).is_none_or(|earlier| Some(earlier) == *option))
                 .then_some(())
                 .ok_or(SYNTAX)
         }
-        let (mut options, mut words) = (Self::default(), words.iter());
-        while let Some(word) = words.next() {
-            let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-            if let Some(scale) = TimeScale::named(word) {
-                choose(&mut options.end, EndOption::Timed(scale))?;
-                options.time = words.next().ok_or(SYNTAX)?;
-            } else if of_set && is("nx") {
-                choose(&mut options.when, Condition::Absent)?;
-            } else if of_set && is("xx") {
-                choose(&mut options.when, Condition::Present)?;
-            } else if of_set && is("get") {
-                options.tells = true;
-            } else if of_set && is("keepttl") {
-                choose(&mut options.end, EndOption::Fixed(Lifespan::Unchanged))?;
-            } else if !of_set && is("persist") {
-                choose(&mut options.end, EndOption::Fixed(Lifespan::Endless))?;
+        let (mut options, mut args) = (Self::default(), args.iter());
+        while let Some(arg) = args.next() {
+            let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
+            if let Some(format) = TimeFormat::from_option(arg) {
+                choose(&mut options.expiry, ExpiryOption::Timed(format))?;
+                options.time = args.next().ok_or(SYNTAX)?;
+            } else if is_set_command && is("nx") {
+                choose(&mut options.condition, Condition::Absent)?;
+            } else if is_set_command && is("xx") {
+                choose(&mut options.condition, Condition::Present)?;
+            } else if is_set_command && is("get") {
+                options.returns_old_value = true;
+            } else if is_set_command && is("keepttl") {
+                choose(&mut options.expiry, ExpiryOption::Fixed(Ttl::Unchanged))?;
+            } else if !is_set_command && is("persist") {
+                choose(&mut options.expiry, ExpiryOption::Fixed(Ttl::Infinite))?;
             } else {
                 return Err(SYNTAX);
             }
@@ -78,51 +76,56 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
-    fn lifespan(&self, call: &ValueCall<'_>) -> Result<Lifespan, Resp> {
-        match self.end {
-            None => Ok(Lifespan::Endless),
-            Some(EndOption::Fixed(lifespan)) => Ok(lifespan),
-            Some(EndOption::Timed(scale)) => scale.of_positive(self.time, call),
+    fn ttl(&self, call: &ValueCall<'_>) -> Result<Ttl, Resp> {
+        match self.expiry {
+            None => Ok(Ttl::Infinite),
+            Some(ExpiryOption::Fixed(ttl)) => Ok(ttl),
+            Some(ExpiryOption::Timed(format)) => format.parse_positive_ttl(self.time, call),
         }
     }
 }
 
-pub(in crate::redis) fn set(call: &ValueCall<'_>) -> Planned {
-    let options = SetOptions::read(&call.words[3..], true)?;
-    let edit = ValueEdit::Set(call.value(2)?, options.lifespan(call)?);
-    let SetOptions { when, tells, .. } = options;
-    let step = ValueStep { key: call.key(1)?, when: when.unwrap_or_default(), edit, tells };
-    Ok(ValuePlan::step(step, if tells { AnswerShape::Value } else { AnswerShape::Done }))
+pub(in crate::redis) fn set(call: &ValueCall<'_>) -> PlanResult {
+    let options = SetOptions::parse(&call.args[3..], true)?;
+    let edit = ValueEdit::Set(call.value(2)?, options.ttl(call)?);
+    let SetOptions { condition, returns_old_value, .. } = options;
+    let step = ValueStep {
+        key: call.key(1)?,
+        condition: condition.unwrap_or_default(),
+        edit,
+        return_previous: returns_old_value,
+    };
+    Ok(ValuePlan::step(step, if returns_old_value { ReplyKind::Value } else { ReplyKind::OkOrNil }))
 }
 
-pub(in crate::redis) fn setex(call: &ValueCall<'_>, scale: TimeScale) -> Planned {
-    let edit = ValueEdit::Set(call.value(3)?, scale.of_positive(call.words[2], call)?);
-    Ok(ValuePlan::step(call.step(edit)?, AnswerShape::Done))
+pub(in crate::redis) fn setex(call: &ValueCall<'_>, format: TimeFormat) -> PlanResult {
+    let edit = ValueEdit::Set(call.value(3)?, format.parse_positive_ttl(call.args[2], call)?);
+    Ok(ValuePlan::step(call.step(edit)?, ReplyKind::OkOrNil))
 }
 
 /// Sets the key at a place to the word behind it.
-fn setting(call: &ValueCall<'_>, at: usize) -> Result<ValueStep, Resp> {
-    Ok(ValueStep::new(call.key(at)?, ValueEdit::Set(call.value(at + 1)?, Lifespan::Endless)))
+fn set_step(call: &ValueCall<'_>, index: usize) -> Result<ValueStep, Resp> {
+    Ok(ValueStep::new(call.key(index)?, ValueEdit::Set(call.value(index + 1)?, Ttl::Infinite)))
 }
 
-pub(in crate::redis) fn setnx(call: &ValueCall<'_>) -> Planned {
-    Ok(ValuePlan::step(setting(call, 1)?.only_if(Condition::Absent), AnswerShape::CountOfDone))
+pub(in crate::redis) fn setnx(call: &ValueCall<'_>) -> PlanResult {
+    Ok(ValuePlan::step(set_step(call, 1)?.only_if(Condition::Absent), ReplyKind::WriteCount))
 }
 
-pub(in crate::redis) fn getset(call: &ValueCall<'_>) -> Planned {
-    Ok(ValuePlan::step(setting(call, 1)?.telling(), AnswerShape::Value))
+pub(in crate::redis) fn getset(call: &ValueCall<'_>) -> PlanResult {
+    Ok(ValuePlan::step(set_step(call, 1)?.returning_previous(), ReplyKind::Value))
 }
 
-pub(in crate::redis) fn getdel(call: &ValueCall<'_>) -> Planned {
-    Ok(ValuePlan::step(call.step(ValueEdit::Delete)?.telling(), AnswerShape::Value))
+pub(in crate::redis) fn getdel(call: &ValueCall<'_>) -> PlanResult {
+    Ok(ValuePlan::step(call.step(ValueEdit::Delete)?.returning_previous(), ReplyKind::Value))
 }
 
-pub(in crate::redis) fn getex(call: &ValueCall<'_>) -> Planned {
-    let (options, key) = (SetOptions::read(&call.words[2..], false)?, call.key(1)?);
-    let step = match options.lifespan(call) {
-        Ok(_) if options.end.is_none() => return get(call),
-        Ok(Lifespan::Endless) => super::expiry::persisting(key),
-        Ok(lifespan) => ValueStep::new(key, ValueEdit::End(lifespan)),
+pub(in crate::redis) fn getex(call: &ValueCall<'_>) -> PlanResult {
+    let (options, key) = (SetOptions::parse(&call.args[2..], false)?, call.key(1)?);
+    let step = match options.ttl(call) {
+        Ok(_) if options.expiry.is_none() => return get(call),
+        Ok(Ttl::Infinite) => super::expiry::persist_step(key),
+        Ok(ttl) => ValueStep::new(key, ValueEdit::SetTtl(ttl)),
         // Redis looks at the time only if there is a value.
         Err(error) => {
             return Ok(ValuePlan::computed(vec![key.clone()], move |values| {
@@ -130,22 +133,22 @@ pub(in crate::redis) fn getex(call: &ValueCall<'_>) -> Planned {
             }));
         }
     };
-    Ok(ValuePlan::step(step.telling(), AnswerShape::Value))
+    Ok(ValuePlan::step(step.returning_previous(), ReplyKind::Value))
 }
 
-fn settings(call: &ValueCall<'_>, command: &str) -> Result<Vec<ValueStep>, Resp> {
-    if call.words.len().is_multiple_of(2) {
+fn set_steps(call: &ValueCall<'_>, command: &str) -> Result<Vec<ValueStep>, Resp> {
+    if call.args.len().is_multiple_of(2) {
         return Err(wrong_arity(command));
     }
-    (1..call.words.len()).step_by(2).map(|at| setting(call, at)).collect()
+    (1..call.args.len()).step_by(2).map(|index| set_step(call, index)).collect()
 }
 
-pub(in crate::redis) fn mset(call: &ValueCall<'_>) -> Planned {
-    Ok(ValuePlan::Steps(settings(call, "mset")?.into(), AnswerShape::Done))
+pub(in crate::redis) fn mset(call: &ValueCall<'_>) -> PlanResult {
+    Ok(ValuePlan::Steps(set_steps(call, "mset")?.into(), ReplyKind::OkOrNil))
 }
 
-pub(in crate::redis) fn msetnx(call: &ValueCall<'_>) -> Planned {
-    let steps = settings(call, "msetnx")?;
+pub(in crate::redis) fn msetnx(call: &ValueCall<'_>) -> PlanResult {
+    let steps = set_steps(call, "msetnx")?;
     Ok(ValuePlan::computed(steps.iter().map(|step| step.key.clone()).collect(), move |values| {
         let all_new = steps.iter().all(|step| values.value(&step.key).is_none());
         for step in steps.iter().filter(|_| all_new) {
@@ -155,50 +158,50 @@ pub(in crate::redis) fn msetnx(call: &ValueCall<'_>) -> Planned {
     }))
 }
 
-pub(in crate::redis) fn add(call: &ValueCall<'_>, more: i64) -> Planned {
-    Ok(ValuePlan::step(call.step(ValueEdit::Add(more))?, AnswerShape::Number))
+pub(in crate::redis) fn add(call: &ValueCall<'_>, increment: i64) -> PlanResult {
+    Ok(ValuePlan::step(call.step(ValueEdit::Add(increment))?, ReplyKind::Number))
 }
 
-pub(in crate::redis) fn incrby(call: &ValueCall<'_>) -> Planned {
-    add(call, call.number(2)?)
+pub(in crate::redis) fn incrby(call: &ValueCall<'_>) -> PlanResult {
+    add(call, call.integer(2)?)
 }
 
-pub(in crate::redis) fn decrby(call: &ValueCall<'_>) -> Planned {
-    let more = call.number(2)?.checked_neg();
-    add(call, more.ok_or(Resp::fixed_error("ERR decrement would overflow"))?)
+pub(in crate::redis) fn decrby(call: &ValueCall<'_>) -> PlanResult {
+    let increment = call.integer(2)?.checked_neg();
+    add(call, increment.ok_or(Resp::static_error("ERR decrement would overflow"))?)
 }
 
-pub(in crate::redis) fn incrbyfloat(call: &ValueCall<'_>) -> Planned {
-    let (key, more) = (call.key(1)?, call.value(2)?);
+pub(in crate::redis) fn incrbyfloat(call: &ValueCall<'_>) -> PlanResult {
+    let (key, increment) = (call.key(1)?, call.value(2)?);
     Ok(ValuePlan::computed(vec![key.clone()], move |values| {
         let before = values.value(&key).map_or(&b"0"[..], |value| &value.bytes);
-        let sum = Bytes::from(decimal::sum(before, &more)?);
-        values.run(&ValueStep::new(key.clone(), ValueEdit::Set(sum.clone(), Lifespan::Unchanged)));
+        let sum = Bytes::from(decimal::sum(before, &increment)?);
+        values.run(&ValueStep::new(key.clone(), ValueEdit::Set(sum.clone(), Ttl::Unchanged)));
         Ok(Resp::Bulk(sum))
     }))
 }
 
-pub(in crate::redis) fn append(call: &ValueCall<'_>) -> Planned {
-    Ok(ValuePlan::step(call.step(ValueEdit::Append(call.value(2)?))?, AnswerShape::Number))
+pub(in crate::redis) fn append(call: &ValueCall<'_>) -> PlanResult {
+    Ok(ValuePlan::step(call.step(ValueEdit::Append(call.value(2)?))?, ReplyKind::Number))
 }
 
-pub(in crate::redis) fn setrange(call: &ValueCall<'_>) -> Planned {
-    let from = usize::try_from(call.number(2)?)
-        .map_err(|_| Resp::fixed_error("ERR offset is out of range"))?;
-    let (key, part) = (call.key(1)?, call.value(3)?);
-    let to = from.saturating_add(part.len());
-    if part.is_empty() {
+pub(in crate::redis) fn setrange(call: &ValueCall<'_>) -> PlanResult {
+    let offset = usize::try_from(call.integer(2)?)
+        .map_err(|_| Resp::static_error("ERR offset is out of range"))?;
+    let (key, patch) = (call.key(1)?, call.value(3)?);
+    let end = offset.saturating_add(patch.len());
+    if patch.is_empty() {
         return strlen(call);
-    } else if to > VALUE_BYTES_MAX {
-        return Err(too_long());
+    } else if end > VALUE_BYTES_MAX {
+        return Err(string_too_long());
     }
     Ok(ValuePlan::computed(vec![key.clone()], move |values| {
         let before = values.value(&key).map_or(&[][..], |value| &value.bytes);
-        let mut bytes = vec![0; before.len().max(to)];
+        let mut bytes = vec![0; before.len().max(end)];
         bytes[..before.len()].copy_from_slice(before);
-        bytes[from..to].copy_from_slice(&part);
+        bytes[offset..end].copy_from_slice(&patch);
         let length = Resp::count(bytes.len());
-        values.run(&ValueStep::new(key.clone(), ValueEdit::Set(bytes.into(), Lifespan::Unchanged)));
+        values.run(&ValueStep::new(key.clone(), ValueEdit::Set(bytes.into(), Ttl::Unchanged)));
         Ok(length)
     }))
 }

@@ -7,19 +7,19 @@ use serde::Deserialize;
 
 const WIDTH: u32 = 720;
 /// Where bars begin; names stand left of it.
-const LEFT: u32 = 110;
+const BAR_START_X: u32 = 110;
 /// The space for the figures, right of the bars.
-const RIGHT: u32 = 150;
-const BAR: u32 = 16;
-const ROW: u32 = 22;
-const TITLE: u32 = 30;
+const LABEL_WIDTH: u32 = 150;
+const BAR_HEIGHT: u32 = 16;
+const ROW_HEIGHT: u32 = 22;
+const TITLE_HEIGHT: u32 = 30;
 const GAP: u32 = 14;
 const MARGIN: u32 = 16;
 /// The longest title that has room above the bars.
-const TITLE_CHARS: usize = 100;
+const TITLE_CHARS_MAX: usize = 100;
 
 #[derive(Deserialize)]
-struct Figures {
+struct Results {
     scenarios: Vec<Group>,
 }
 
@@ -39,25 +39,25 @@ struct Bar {
 }
 
 /// Draws what `--json` wrote, one file below the other.
-pub(crate) fn draw(svg: &Path, figures: &[PathBuf]) -> Result<()> {
+pub(crate) fn draw(svg: &Path, results: &[PathBuf]) -> Result<()> {
     let mut groups = Vec::new();
-    for file in figures {
+    for file in results {
         let name = || file.display().to_string();
         let text = std::fs::read_to_string(file).with_context(name)?;
-        let figures: Figures = serde_json::from_str(&text)
+        let results: Results = serde_json::from_str(&text)
             .with_context(|| format!("{} isn't what --json writes", name()))?;
-        groups.extend(figures.scenarios);
+        groups.extend(results.scenarios);
     }
     ensure!(!groups.is_empty(), "there is no scenario in it");
-    std::fs::write(svg, picture(&groups)?).with_context(|| format!("{}", svg.display()))
+    std::fs::write(svg, render_svg(&groups)?).with_context(|| format!("{}", svg.display()))
 }
 
-fn picture(groups: &[Group]) -> Result<String> {
+fn render_svg(groups: &[Group]) -> Result<String> {
     let mut body = String::new();
     let mut top = MARGIN;
     for group in groups {
         write_group(&mut body, group, top)?;
-        top += TITLE + ROW * group.systems.len() as u32 + GAP;
+        top += TITLE_HEIGHT + ROW_HEIGHT * group.systems.len() as u32 + GAP;
     }
     let height = top - GAP + MARGIN;
     Ok(format!(
@@ -68,50 +68,50 @@ fn picture(groups: &[Group]) -> Result<String> {
 }
 
 fn write_group(body: &mut String, group: &Group, top: u32) -> Result<()> {
-    let line = top + 16;
+    let baseline_y = top + 16;
     let chars = |title: &str| {
         [&group.name, title, &group.unit].map(|text| text.chars().count()).iter().sum::<usize>()
     };
     let mut title = group.title.as_str();
-    while chars(title) > TITLE_CHARS
+    while chars(title) > TITLE_CHARS_MAX
         && let Some((shorter, _)) = title.rsplit_once("; ")
     {
         title = shorter;
     }
-    let (name, title, unit) = (escaped(&group.name), escaped(title), escaped(&group.unit));
+    let (name, title, unit) = (escape_xml(&group.name), escape_xml(title), escape_xml(&group.unit));
     writeln!(
         body,
-        "<text x=\"{MARGIN}\" y=\"{line}\" fill=\"#1f2328\"><tspan font-weight=\"bold\">{name}</tspan> \
+        "<text x=\"{MARGIN}\" y=\"{baseline_y}\" fill=\"#1f2328\"><tspan font-weight=\"bold\">{name}</tspan> \
          {title} <tspan fill=\"#656d76\">({unit})</tspan></text>"
     )?;
-    let most = group.systems.iter().filter_map(|bar| bar.cost).fold(0.0, f64::max);
-    for (bar, number) in group.systems.iter().zip(0..) {
-        write_bar(body, bar, most, top + TITLE + ROW * number)?;
+    let max_cost = group.systems.iter().filter_map(|bar| bar.cost).fold(0.0, f64::max);
+    for (bar, row) in group.systems.iter().zip(0..) {
+        write_bar(body, bar, max_cost, top + TITLE_HEIGHT + ROW_HEIGHT * row)?;
     }
     Ok(())
 }
 
-fn write_bar(body: &mut String, bar: &Bar, most: f64, top: u32) -> Result<()> {
-    let (name_end, line) = (LEFT - 8, top + 13);
-    let system = escaped(&bar.system);
+fn write_bar(body: &mut String, bar: &Bar, max_cost: f64, top: u32) -> Result<()> {
+    let (name_end, baseline_y) = (BAR_START_X - 8, top + 13);
+    let system = escape_xml(&bar.system);
     writeln!(
         body,
-        "<text x=\"{name_end}\" y=\"{line}\" text-anchor=\"end\" fill=\"#1f2328\">{system}</text>"
+        "<text x=\"{name_end}\" y=\"{baseline_y}\" text-anchor=\"end\" fill=\"#1f2328\">{system}</text>"
     )?;
     let cost = bar.cost.unwrap_or_default();
-    let share = if most > 0.0 { cost / most } else { 0.0 };
-    let length = (f64::from(WIDTH - LEFT - RIGHT) * share).max(1.0);
+    let fraction = if max_cost > 0.0 { cost / max_cost } else { 0.0 };
+    let length = (f64::from(WIDTH - BAR_START_X - LABEL_WIDTH) * fraction).max(1.0);
     let colour = match bar.system.as_str() {
         "orbweb" | "orbweb-one" | "orbweb-protobuf" | "orbweb-other" => "#1a7f64",
         "floor" => "#c9d1d9",
         _ => "#8aa4c8",
     };
-    let after = f64::from(LEFT) + length + 6.0;
-    let short = if bar.exact { "" } else { " (deliveries missing)" };
+    let label_x = f64::from(BAR_START_X) + length + 6.0;
+    let note = if bar.exact { "" } else { " (deliveries missing)" };
     writeln!(
         body,
-        "<rect x=\"{LEFT}\" y=\"{top}\" width=\"{length:.1}\" height=\"{BAR}\" fill=\"{colour}\"/>\
-         <text x=\"{after:.1}\" y=\"{line}\" fill=\"#1f2328\">{}{short}</text>",
+        "<rect x=\"{BAR_START_X}\" y=\"{top}\" width=\"{length:.1}\" height=\"{BAR_HEIGHT}\" fill=\"{colour}\"/>\
+         <text x=\"{label_x:.1}\" y=\"{baseline_y}\" fill=\"#1f2328\">{}{note}</text>",
         label(cost)
     )?;
     Ok(())
@@ -121,6 +121,6 @@ fn label(cost: f64) -> String {
     if cost >= 100.0 { format!("{cost:.0}") } else { format!("{cost:.1}") }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -9,14 +9,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use memchr::memmem;
 
 use crate::frame::server_frame;
-use crate::watch::Watch;
+use crate::poller::Poller;
 
 const LISTENER: usize = 0;
 const LINK: usize = 1;
 /// Numbers from here on are clients'.
-const CLIENTS: usize = 2;
+const FIRST_CLIENT: usize = 2;
 const READ_BYTES: usize = 64 * 1024;
-const ANSWER: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
+const UPGRADE_RESPONSE: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
     Connection: Upgrade\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n";
 
 /// Serves until it is killed. One of the two nodes has `join`: the `mesh` address of the other.
@@ -36,59 +36,59 @@ pub(crate) fn serve(
     link.set_nodelay(true)?;
     link.set_nonblocking(true)?;
     listener.set_nonblocking(true)?;
-    let watch = Watch::new()?;
-    watch.add(&listener, LISTENER)?;
-    watch.add(&link, LINK)?;
+    let poller = Poller::new()?;
+    poller.add(&listener, LISTENER)?;
+    poller.add(&link, LINK)?;
     let mut floor = Floor {
         listener,
-        link: Peer { socket: link, unread: vec![] },
+        link: Connection { socket: link, unread: vec![] },
         clients: vec![],
         rooms: BTreeMap::new(),
         buffer: vec![0; READ_BYTES],
     };
-    floor.run(watch)
+    floor.run(poller)
 }
 
 struct Floor {
     listener: TcpListener,
-    link: Peer,
+    link: Connection,
     clients: Vec<Option<Client>>,
     rooms: BTreeMap<u32, Vec<usize>>,
     buffer: Vec<u8>,
 }
 
-struct Peer {
+struct Connection {
     socket: TcpStream,
     /// A frame that isn't whole yet.
     unread: Vec<u8>,
 }
 
 struct Client {
-    peer: Peer,
+    connection: Connection,
     rooms: Option<Rooms>,
 }
 
 #[derive(Clone, Copy)]
 struct Rooms {
-    own: u32,
+    subscribed: u32,
     /// The room that it publishes to.
-    to: u32,
+    target: u32,
 }
 
 impl Floor {
-    fn run(&mut self, mut watch: Watch) -> Result<()> {
+    fn run(&mut self, mut poller: Poller) -> Result<()> {
         loop {
-            for ready in watch.wait(None)?.to_vec() {
-                match ready.number {
-                    LISTENER => self.accept(&watch)?,
+            for ready in poller.wait(None)?.to_vec() {
+                match ready.token {
+                    LISTENER => self.accept(&poller)?,
                     LINK => self.read_link()?,
-                    number => self.read_client(number - CLIENTS)?,
+                    index => self.read_client(index - FIRST_CLIENT)?,
                 }
             }
         }
     }
 
-    fn accept(&mut self, watch: &Watch) -> Result<()> {
+    fn accept(&mut self, poller: &Poller) -> Result<()> {
         loop {
             let socket = match self.listener.accept() {
                 Ok((socket, _)) => socket,
@@ -97,46 +97,48 @@ impl Floor {
             };
             socket.set_nodelay(true)?;
             socket.set_nonblocking(true)?;
-            watch.add(&socket, CLIENTS + self.clients.len())?;
-            let peer = Peer { socket, unread: vec![] };
-            self.clients.push(Some(Client { peer, rooms: None }));
+            poller.add(&socket, FIRST_CLIENT + self.clients.len())?;
+            let connection = Connection { socket, unread: vec![] };
+            self.clients.push(Some(Client { connection, rooms: None }));
         }
     }
 
-    fn read_client(&mut self, number: usize) -> Result<()> {
-        let Some(client) = &mut self.clients[number] else { return Ok(()) };
-        if !client.peer.read(&mut self.buffer) {
-            let room = client.rooms.and_then(|rooms| self.rooms.get_mut(&rooms.own));
-            room.into_iter().for_each(|members| members.retain(|&member| member != number));
-            self.clients[number] = None;
+    fn read_client(&mut self, index: usize) -> Result<()> {
+        let Some(client) = &mut self.clients[index] else { return Ok(()) };
+        if !client.connection.read(&mut self.buffer) {
+            let room = client.rooms.and_then(|rooms| self.rooms.get_mut(&rooms.subscribed));
+            room.into_iter().for_each(|members| members.retain(|&member| member != index));
+            self.clients[index] = None;
             return Ok(());
         }
-        let Some(Rooms { to, .. }) = client.rooms else { return self.welcome(number) };
-        while let Some(data) =
-            self.clients[number].as_mut().and_then(|client| take_frame(&mut client.peer.unread))
+        let Some(Rooms { target, .. }) = client.rooms else { return self.handle_upgrade(index) };
+        while let Some(data) = self.clients[index]
+            .as_mut()
+            .and_then(|client| take_frame(&mut client.connection.unread))
         {
-            let head = [to.to_be_bytes(), (data.len() as u32).to_be_bytes()].concat();
-            self.link.write(&[&head[..], &data].concat())?;
-            self.deliver(to, &data);
+            let header = [target.to_be_bytes(), (data.len() as u32).to_be_bytes()].concat();
+            self.link.write(&[&header[..], &data].concat())?;
+            self.deliver(target, &data);
         }
         Ok(())
     }
 
     /// Answers the upgrade; the path of its request names the client's room, and the one that it
     /// publishes to.
-    fn welcome(&mut self, number: usize) -> Result<()> {
-        let Some(client) = &mut self.clients[number] else { return Ok(()) };
-        if memmem::find(&client.peer.unread, b"\r\n\r\n").is_none() {
+    fn handle_upgrade(&mut self, index: usize) -> Result<()> {
+        let Some(client) = &mut self.clients[index] else { return Ok(()) };
+        if memmem::find(&client.connection.unread, b"\r\n\r\n").is_none() {
             return Ok(());
         }
-        let request = String::from_utf8_lossy(&client.peer.unread).into_owned();
+        let request = String::from_utf8_lossy(&client.connection.unread).into_owned();
         let path = request.split(' ').nth(1).and_then(|path| path.strip_prefix('/'));
-        let (own, to) = path.and_then(|path| path.split_once('/')).context("the path is short")?;
-        let rooms = Rooms { own: own.parse()?, to: to.parse()? };
+        let (subscribed, target) =
+            path.and_then(|path| path.split_once('/')).context("the path is short")?;
+        let rooms = Rooms { subscribed: subscribed.parse()?, target: target.parse()? };
         client.rooms = Some(rooms);
-        client.peer.unread.clear();
-        client.peer.write(ANSWER)?;
-        self.rooms.entry(rooms.own).or_default().push(number);
+        client.connection.unread.clear();
+        client.connection.write(UPGRADE_RESPONSE)?;
+        self.rooms.entry(rooms.subscribed).or_default().push(index);
         Ok(())
     }
 
@@ -153,13 +155,13 @@ impl Floor {
         for &member in self.rooms.get(&room).into_iter().flatten() {
             if let Some(client) = &mut self.clients[member] {
                 // A full socket misses the frame; the measurement shows that.
-                let _ = client.peer.write(&frame);
+                let _ = client.connection.write(&frame);
             }
         }
     }
 }
 
-impl Peer {
+impl Connection {
     /// Takes what there is; false at the end.
     fn read(&mut self, buffer: &mut [u8]) -> bool {
         match self.socket.read(buffer) {
@@ -181,15 +183,15 @@ impl Peer {
 
 /// The payload of a masked frame, if it is whole.
 fn take_frame(unread: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let (length, head) = match unread.get(1)? & 0x7f {
+    let (length, header_len) = match unread.get(1)? & 0x7f {
         126 => (usize::from(u16::from_be_bytes(*unread.get(2..)?.first_chunk()?)), 4),
         127 => (usize::try_from(u64::from_be_bytes(*unread.get(2..)?.first_chunk()?)).ok()?, 10),
         short => (usize::from(short), 2),
     };
-    let mask: [u8; 4] = *unread.get(head..)?.first_chunk()?;
-    let masked = unread.get(head + 4..head + 4 + length)?;
+    let mask: [u8; 4] = *unread.get(header_len..)?.first_chunk()?;
+    let masked = unread.get(header_len + 4..header_len + 4 + length)?;
     let data = masked.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect();
-    unread.drain(..head + 4 + length);
+    unread.drain(..header_len + 4 + length);
     Some(data)
 }
 

@@ -2,7 +2,7 @@
 //! it.
 use memchr::memmem::Finder;
 
-const MARK: &[u8] = b"~owb~";
+const MARKER: &[u8] = b"~owb~";
 /// The mark, the number of the phase and a time in nanoseconds, both in hexadecimal.
 pub(crate) const STAMP_BYTES: usize = 5 + 4 + 16;
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
@@ -25,7 +25,7 @@ pub(crate) struct Stamp {
 
 impl Stamp {
     /// Data of this many bytes with the stamp in it: a JSON string.
-    pub(crate) fn data(self, bytes: usize) -> Vec<u8> {
+    pub(crate) fn to_payload(self, bytes: usize) -> Vec<u8> {
         let stamp = format!("\"~owb~{:04x}{:016x}", self.phase, self.due_ns);
         let mut data = stamp.into_bytes();
         data.resize(bytes - 1, b'x');
@@ -35,41 +35,41 @@ impl Stamp {
 }
 
 /// Finds stamps in what is read.
-pub(crate) struct Stamps {
+pub(crate) struct StampScanner {
     finder: Finder<'static>,
 }
 
-impl Stamps {
+impl StampScanner {
     pub(crate) fn new() -> Self {
-        Self { finder: Finder::new(MARK) }
+        Self { finder: Finder::new(MARKER) }
     }
 
-    /// Hands each whole stamp to `tell`. Returns how many bytes at the end may be the beginning of another.
-    pub(crate) fn each(&self, read: &[u8], mut tell: impl FnMut(Stamp)) -> usize {
+    /// Hands each whole stamp to `on_stamp`. Returns how many bytes at the end may be the beginning of another.
+    pub(crate) fn scan(&self, bytes: &[u8], mut on_stamp: impl FnMut(Stamp)) -> usize {
         let mut from = 0;
-        while let Some(found) = self.finder.find(&read[from..]) {
+        while let Some(found) = self.finder.find(&bytes[from..]) {
             let begin = from + found;
-            let Some(stamp) = read.get(begin..begin + STAMP_BYTES) else {
-                return read.len() - begin;
+            let Some(stamp) = bytes.get(begin..begin + STAMP_BYTES) else {
+                return bytes.len() - begin;
             };
-            let (phase, due) = stamp[MARK.len()..].split_at(4);
-            if let (Some(phase), Some(due_ns)) = (hexadecimal(phase), hexadecimal(due)) {
-                tell(Stamp { phase: phase as u16, due_ns });
+            let (phase, due) = stamp[MARKER.len()..].split_at(4);
+            if let (Some(phase), Some(due_ns)) = (parse_hex(phase), parse_hex(due)) {
+                on_stamp(Stamp { phase: phase as u16, due_ns });
             }
             from = begin + STAMP_BYTES;
         }
-        (read.len() - from).min(MARK.len() - 1)
+        (bytes.len() - from).min(MARKER.len() - 1)
     }
 }
 
-fn hexadecimal(digits: &[u8]) -> Option<u64> {
+fn parse_hex(digits: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
 /// A masked frame, whole and final, as clients send them.
 pub(crate) fn client_frame(opcode: Opcode, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(payload.len() + 14);
-    head(&mut frame, opcode, 0x80, payload.len());
+    write_header(&mut frame, opcode, 0x80, payload.len());
     frame.extend_from_slice(&MASK);
     frame.extend(payload.iter().zip(MASK.iter().cycle()).map(|(byte, mask)| byte ^ mask));
     frame
@@ -78,12 +78,12 @@ pub(crate) fn client_frame(opcode: Opcode, payload: &[u8]) -> Vec<u8> {
 /// A frame as servers send them.
 pub(crate) fn server_frame(payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(payload.len() + 10);
-    head(&mut frame, Opcode::Text, 0, payload.len());
+    write_header(&mut frame, Opcode::Text, 0, payload.len());
     frame.extend_from_slice(payload);
     frame
 }
 
-fn head(frame: &mut Vec<u8>, opcode: Opcode, masked: u8, length: usize) {
+fn write_header(frame: &mut Vec<u8>, opcode: Opcode, masked: u8, length: usize) {
     frame.push(0x80 | opcode as u8);
     match length {
         0..=125 => frame.push(masked | length as u8),
@@ -100,7 +100,7 @@ fn head(frame: &mut Vec<u8>, opcode: Opcode, masked: u8, length: usize) {
 
 /// The request that makes a connection a WebSocket. Its key is always the same, because the answer's key
 /// isn't checked.
-pub(crate) fn upgrade(path: &str, protocol: Option<&str>) -> Vec<u8> {
+pub(crate) fn upgrade_request(path: &str, protocol: Option<&str>) -> Vec<u8> {
     let protocol = protocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n"));
     format!(
         "GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\

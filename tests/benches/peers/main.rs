@@ -11,39 +11,39 @@
 //! used. Latencies depend on what else a machine does; the CPU time for a delivery hardly does.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a bench prints")]
 
+mod affinity;
 mod chart;
-mod cores;
-mod crowd;
+mod client_pool;
 mod floor;
 mod frame;
 mod measure;
 mod options;
+mod poller;
 mod ports;
 mod process;
 mod report;
 mod scenario;
 mod systems;
 mod usage;
-mod watch;
 
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser as _;
 
-use cores::Cores;
+use affinity::CpuAffinity;
 use options::{Command, Options};
 use report::Report;
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let done = match &options.command {
-        Some(Command::Hold { words }) => process::become_held(words),
+    let result = match &options.command {
+        Some(Command::Hold { words: args }) => process::exec_tied_to_parent(args),
         Some(Command::Floor { clients, mesh, join }) => floor::serve(*clients, *mesh, *join),
-        Some(Command::Chart { svg, figures }) => chart::draw(svg, figures),
+        Some(Command::Chart { svg, figures: results }) => chart::draw(svg, results),
         None => compare(&options),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");
@@ -55,15 +55,15 @@ fn main() -> ExitCode {
 fn compare(options: &Options) -> Result<()> {
     process::raise_file_limit()?;
     for system in &options.system {
-        system.check().with_context(|| format!("cannot measure {system}"))?;
+        system.check_installed().with_context(|| format!("cannot measure {system}"))?;
     }
     let mut report = Report::new(options)?;
-    let cores = options.apart.then(Cores::apart).transpose()?;
+    let affinity = options.apart.then(CpuAffinity::isolate_generator).transpose()?;
     for scenario in options.scenarios() {
         for round in 1..=options.rounds {
-            for &system in options.system.iter().filter(|system| system.can(&scenario)) {
+            for &system in options.system.iter().filter(|system| system.supports(&scenario)) {
                 eprintln!("{} {round}/{} {system} …", scenario.name, options.rounds);
-                let run = measure::run(system, &scenario, options, cores.as_ref())
+                let run = measure::run(system, &scenario, options, affinity.as_ref())
                     .with_context(|| format!("{}, round {round}, {system}", scenario.name))?;
                 report.add(&scenario, system, run);
             }
@@ -74,7 +74,10 @@ fn compare(options: &Options) -> Result<()> {
             std::fs::write(file, report.json()?).with_context(|| format!("{}", file.display()))?;
         }
     }
-    let short = report.short_of_deliveries();
-    ensure!(short.is_empty(), "orbweb did not deliver exactly what was expected: {short}");
+    let mismatches = report.delivery_mismatches();
+    ensure!(
+        mismatches.is_empty(),
+        "orbweb did not deliver exactly what was expected: {mismatches}"
+    );
     Ok(())
 }

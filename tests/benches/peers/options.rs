@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::scenario::{Scenario, Work};
-use crate::systems::Kind;
+use crate::scenario::{Scenario, Workload};
+use crate::systems::SystemKind;
 
 /// Measures Orbweb and its peers on the same work, in turns.
 #[derive(Parser, Debug)]
@@ -19,9 +19,9 @@ pub(crate) struct Options {
         value_enum,
         default_value = "floor,orbweb,nats,socketio,mosquitto"
     )]
-    pub(crate) system: Vec<Kind>,
+    pub(crate) system: Vec<SystemKind>,
     /// Scenarios by name, or by the first part of it, such as direct; all but churn if none is given
-    #[arg(long, value_delimiter = ',', value_parser = known)]
+    #[arg(long, value_delimiter = ',', value_parser = parse_scenario)]
     pub(crate) scenario: Vec<String>,
     /// How long each run lasts
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
@@ -83,29 +83,30 @@ pub(crate) enum Command {
 impl Options {
     /// The scenarios that are asked for, sized as asked.
     pub(crate) fn scenarios(&self) -> Vec<Scenario> {
-        let wanted = |scenario: &Scenario| {
-            let named = |word: &String| scenario.name == word || scenario.family() == word;
-            self.scenario.is_empty() && !scenario.is_long() || self.scenario.iter().any(named)
+        let is_selected = |scenario: &Scenario| {
+            let named = |name: &String| scenario.name == name || scenario.family() == name;
+            self.scenario.is_empty() && !scenario.is_long_running()
+                || self.scenario.iter().any(named)
         };
-        let mut found: Vec<_> = Scenario::all().into_iter().filter(wanted).collect();
-        for scenario in &mut found {
-            match scenario.work {
-                Work::Traffic { .. } if scenario.name.contains("fanout") => {
-                    scenario.sized(self.subscribers);
+        let mut selected: Vec<_> = Scenario::all().into_iter().filter(is_selected).collect();
+        for scenario in &mut selected {
+            match scenario.workload {
+                Workload::Traffic { .. } if scenario.name.contains("fanout") => {
+                    scenario.set_members(self.subscribers);
                 }
-                Work::Traffic { .. } | Work::Saturate | Work::Churn { .. } => {}
-                Work::Idle => scenario.sized(self.connections),
-                Work::Connect => scenario.sized(self.connects),
+                Workload::Traffic { .. } | Workload::Saturate | Workload::Churn { .. } => {}
+                Workload::Idle => scenario.set_members(self.connections),
+                Workload::Connect => scenario.set_members(self.connects),
             }
         }
-        found
+        selected
     }
 }
 
-fn known(word: &str) -> Result<String, String> {
+fn parse_scenario(name: &str) -> Result<String, String> {
     let all = Scenario::all();
-    if all.iter().any(|scenario| scenario.name == word || scenario.family() == word) {
-        return Ok(word.to_owned());
+    if all.iter().any(|scenario| scenario.name == name || scenario.family() == name) {
+        return Ok(name.to_owned());
     }
     let names: Vec<_> = all.iter().map(|scenario| scenario.name).collect();
     Err(format!("scenarios are {}", names.join(", ")))

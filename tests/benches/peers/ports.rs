@@ -14,12 +14,12 @@ thread_local! {
 /// A port on which no program listens, by TCP or UDP, and that wasn't given before. Another program can still
 /// take it before the server does. Then the caller must try again with other ports.
 pub(crate) fn free() -> Result<SocketAddr> {
-    let mut tries = RANGE.map(|_| {
+    let mut candidates = RANGE.map(|_| {
         let port = NEXT.get();
         NEXT.set(if port + 1 < RANGE.end { port + 1 } else { RANGE.start });
         SocketAddr::from((Ipv4Addr::LOCALHOST, port))
     });
-    tries
+    candidates
         .find(|address| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok())
         .context("no free port on 127.0.0.1")
 }

@@ -14,9 +14,9 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 /// How long a server may take until it answers.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often it is asked.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How many lines of its log are shown if it fails.
-const LAST_WORDS: usize = 15;
+const LOG_TAIL_LINES: usize = 15;
 
 /// A server that runs; killed when dropped.
 pub(crate) struct Server {
@@ -28,18 +28,18 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a program. Its output goes into a file of this folder.
     pub(crate) fn start<S: AsRef<OsStr>>(
-        folder: &Path,
+        directory: &Path,
         name: &str,
         program: &Path,
-        words: impl IntoIterator<Item = S>,
+        args: impl IntoIterator<Item = S>,
     ) -> Result<Self> {
-        let log = folder.join(format!("{name}.log"));
+        let log = directory.join(format!("{name}.log"));
         let out = File::create(&log).with_context(|| format!("{}", log.display()))?;
         let child = Command::new(std::env::current_exe()?)
             .args(["hold", "--"])
             .arg(program)
-            .args(words)
-            .current_dir(folder)
+            .args(args)
+            .current_dir(directory)
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out)
@@ -53,29 +53,33 @@ impl Server {
     }
 
     /// Waits until something listens there.
-    pub(crate) fn listens(&mut self, address: SocketAddr) -> Result<()> {
-        self.until("listens", || TcpStream::connect(address).is_ok())
+    pub(crate) fn wait_until_listening(&mut self, address: SocketAddr) -> Result<()> {
+        self.wait_until("listens", || TcpStream::connect(address).is_ok())
     }
 
-    /// Waits until `so` returns true. Fails if the server ends first, or takes too long.
-    pub(crate) fn until(&mut self, what: &str, mut so: impl FnMut() -> bool) -> Result<()> {
-        let end = Instant::now() + START_TIMEOUT;
-        while !so() {
+    /// Waits until `condition` returns true. Fails if the server ends first, or takes too long.
+    pub(crate) fn wait_until(
+        &mut self,
+        description: &str,
+        mut condition: impl FnMut() -> bool,
+    ) -> Result<()> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        while !condition() {
             if let Some(status) = self.child.try_wait()? {
-                bail!("{} ended at its start with {status}:\n{}", self.name, self.last_words());
+                bail!("{} ended at its start with {status}:\n{}", self.name, self.log_tail());
             }
-            if Instant::now() > end {
-                bail!("{} still isn't so far: {what}\n{}", self.name, self.last_words());
+            if Instant::now() > deadline {
+                bail!("{} still isn't so far: {description}\n{}", self.name, self.log_tail());
             }
-            sleep(POLL);
+            sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<_> = log.lines().collect();
-        lines[lines.len().saturating_sub(LAST_WORDS)..].join("\n")
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 }
 
@@ -88,14 +92,14 @@ impl Drop for Server {
 }
 
 /// Becomes the program; the kernel kills it when the process that started it is gone.
-pub(crate) fn become_held(words: &[OsString]) -> Result<()> {
+pub(crate) fn exec_tied_to_parent(args: &[OsString]) -> Result<()> {
     let parent = rustix::process::getppid();
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     if rustix::process::getppid() != parent {
         bail!("what started this is gone already");
     }
-    let (program, words) = words.split_first().context("a program is needed")?;
-    Err(Command::new(program).args(words).exec()).with_context(|| format!("{}", program.display()))
+    let (program, args) = args.split_first().context("a program is needed")?;
+    Err(Command::new(program).args(args).exec()).with_context(|| format!("{}", program.display()))
 }
 
 /// Raises the limit of open files as far as possible, for this process and the servers.

@@ -7,22 +7,22 @@ use serde_json::{Value, json};
 
 use crate::measure::{Latency, Run};
 use crate::options::Options;
-use crate::scenario::{Scenario, Work};
-use crate::systems::Kind;
+use crate::scenario::{Scenario, Workload};
+use crate::systems::SystemKind;
 use crate::usage;
 
 /// All runs so far.
 pub(crate) struct Report {
-    systems: Vec<Kind>,
+    systems: Vec<SystemKind>,
     seconds: u32,
     rounds: u32,
     /// The cores of the machine that may be used.
     cores: usize,
     /// Whether one of them is for the generator alone.
-    apart: bool,
+    generator_isolated: bool,
     load_before: f64,
     scenarios: Vec<Scenario>,
-    runs: BTreeMap<(&'static str, Kind), Vec<Run>>,
+    runs: BTreeMap<(&'static str, SystemKind), Vec<Run>>,
 }
 
 impl Report {
@@ -32,44 +32,47 @@ impl Report {
             seconds: options.seconds,
             rounds: options.rounds,
             cores: std::thread::available_parallelism()?.get(),
-            apart: options.apart,
+            generator_isolated: options.apart,
             load_before: usage::load(),
             scenarios: options.scenarios(),
             runs: BTreeMap::new(),
         })
     }
 
-    pub(crate) fn add(&mut self, scenario: &Scenario, system: Kind, run: Run) {
+    pub(crate) fn add(&mut self, scenario: &Scenario, system: SystemKind, run: Run) {
         self.runs.entry((scenario.name, system)).or_default().push(run);
     }
 
     /// The table of one scenario.
     pub(crate) fn table(&self, scenario: &Scenario) -> String {
-        let mut head = vec!["".to_owned(), unit(scenario).to_owned(), "from – to".to_owned()];
-        head.extend(self.systems.iter().map(|system| format!("÷ {system}")));
-        head.extend(columns(scenario).map(str::to_owned));
-        let mut rows = vec![head];
+        let mut header = vec!["".to_owned(), unit(scenario).to_owned(), "from – to".to_owned()];
+        header.extend(self.systems.iter().map(|system| format!("÷ {system}")));
+        header.extend(columns(scenario).map(str::to_owned));
+        let mut rows = vec![header];
         for &system in &self.systems {
             let costs = self.costs(scenario, system);
-            let (least, most) = (least(&costs), most(&costs));
+            let (min, max) = (minimum(&costs), maximum(&costs));
             let mut row = vec![
                 system.to_string(),
-                figure(median(&costs)),
-                format!("{} – {}", figure(least), figure(most)),
+                format_number(median(&costs)),
+                format!("{} – {}", format_number(min), format_number(max)),
             ];
             row.extend(
-                self.systems.iter().map(|&other| figure(self.ratio(scenario, system, other))),
+                self.systems
+                    .iter()
+                    .map(|&other| format_number(self.ratio(scenario, system, other))),
             );
             row.extend(cells(scenario, self.runs(scenario, system)));
             rows.push(row);
         }
         let (name, title) = (scenario.name, self.title(scenario));
-        format!("\n{name}: {title} ({} clients)\n{}", scenario.members, aligned(&rows))
+        format!("\n{name}: {title} ({} clients)\n{}", scenario.members, format_table(&rows))
     }
 
     fn title(&self, scenario: &Scenario) -> String {
-        let apart = if self.apart { "; the generator has a core for itself" } else { "" };
-        format!("{}{apart}", scenario.title)
+        let suffix =
+            if self.generator_isolated { "; the generator has a core for itself" } else { "" };
+        format!("{}{suffix}", scenario.title)
     }
 
     /// All results, with each run.
@@ -85,7 +88,7 @@ impl Report {
                     "system": system.to_string(),
                     "cost": rounded(median(&self.costs(scenario, system))),
                     "ratios": ratios.collect::<BTreeMap<_, _>>(),
-                    "exact": runs.iter().all(exact),
+                    "exact": runs.iter().all(is_exact),
                     "runs": runs.iter().map(|run| run_json(scenario, run)).collect::<Vec<_>>(),
                 })
             });
@@ -101,116 +104,122 @@ impl Report {
             "machine": {"cores": self.cores, "load_before": self.load_before, "load_after": usage::load()},
             "seconds": self.seconds,
             "rounds": self.rounds,
-            "generator_apart": self.apart,
+            "generator_apart": self.generator_isolated,
             "scenarios": scenarios.collect::<Vec<_>>(),
         });
         Ok(serde_json::to_string_pretty(&all)? + "\n")
     }
 
     /// The scenarios in which Orbweb's deliveries weren't exactly those expected; empty if there is none.
-    pub(crate) fn short_of_deliveries(&self) -> String {
-        let short = |(key, runs): (&(&str, Kind), &Vec<Run>)| {
-            let bad = runs.iter().find(|run| !exact(run))?;
+    pub(crate) fn delivery_mismatches(&self) -> String {
+        let describe = |(key, runs): (&(&str, SystemKind), &Vec<Run>)| {
+            let inexact = runs.iter().find(|run| !is_exact(run))?;
             matches!(
                 key.1,
-                Kind::Orbweb
-                    | Kind::OrbwebOne
-                    | Kind::OrbwebProtobuf
-                    | Kind::OrbwebPusher
-                    | Kind::OrbwebOther
+                SystemKind::Orbweb
+                    | SystemKind::OrbwebOne
+                    | SystemKind::OrbwebProtobuf
+                    | SystemKind::OrbwebPusher
+                    | SystemKind::OrbwebOther
             )
             .then(|| {
-                let Run { missing, surplus, closed, .. } = bad;
-                format!("{}: {missing} missing, {surplus} too many, {closed} closed", key.0)
+                let Run { missing, extra, closed, .. } = inexact;
+                format!("{}: {missing} missing, {extra} too many, {closed} closed", key.0)
             })
         };
-        self.runs.iter().filter_map(short).collect::<Vec<_>>().join("; ")
+        self.runs.iter().filter_map(describe).collect::<Vec<_>>().join("; ")
     }
 
-    fn runs(&self, scenario: &Scenario, system: Kind) -> &[Run] {
+    fn runs(&self, scenario: &Scenario, system: SystemKind) -> &[Run] {
         self.runs.get(&(scenario.name, system)).map_or(&[], Vec::as_slice)
     }
 
-    fn costs(&self, scenario: &Scenario, system: Kind) -> Vec<f64> {
+    fn costs(&self, scenario: &Scenario, system: SystemKind) -> Vec<f64> {
         self.runs(scenario, system).iter().map(|run| cost(scenario, run)).collect()
     }
 
     /// The median of the rounds' ratios: anything that slows the machine down slows the whole round.
-    fn ratio(&self, scenario: &Scenario, system: Kind, other: Kind) -> f64 {
+    fn ratio(&self, scenario: &Scenario, system: SystemKind, other: SystemKind) -> f64 {
         let (own, others) = (self.costs(scenario, system), self.costs(scenario, other));
         median(&own.iter().zip(&others).map(|(own, other)| own / other).collect::<Vec<_>>())
     }
 }
 
-fn exact(run: &Run) -> bool {
-    run.missing == 0 && run.surplus == 0 && run.closed == 0
+fn is_exact(run: &Run) -> bool {
+    run.missing == 0 && run.extra == 0 && run.closed == 0
 }
 
 /// The figure that is compared.
 fn cost(scenario: &Scenario, run: &Run) -> f64 {
-    match scenario.work {
-        Work::Traffic { .. } if scenario.one_to_one() => run.cpu_us / run.publications as f64,
-        Work::Traffic { .. } => run.cpu_us / run.received as f64,
-        Work::Saturate => f64::from(run.highest_rate.unwrap_or_default()),
-        Work::Idle => run.memory_bytes.unwrap_or_default() as f64 / 1024.0 / run.clients as f64,
-        Work::Connect => run.cpu_us / run.clients as f64,
-        Work::Churn { .. } => mib(run.memory_bytes.unwrap_or_default()),
+    match scenario.workload {
+        Workload::Traffic { .. } if scenario.is_one_to_one() => {
+            run.cpu_us / run.publications as f64
+        }
+        Workload::Traffic { .. } => run.cpu_us / run.received as f64,
+        Workload::Saturate => f64::from(run.highest_rate.unwrap_or_default()),
+        Workload::Idle => run.memory_bytes.unwrap_or_default() as f64 / 1024.0 / run.clients as f64,
+        Workload::Connect => run.cpu_us / run.clients as f64,
+        Workload::Churn { .. } => mib(run.memory_bytes.unwrap_or_default()),
     }
 }
 
 fn unit(scenario: &Scenario) -> &'static str {
-    match scenario.work {
-        Work::Traffic { .. } if scenario.one_to_one() => "CPU µs a message",
-        Work::Traffic { .. } => "CPU µs a delivery",
-        Work::Saturate => "messages a second, more is better",
-        Work::Idle => "KiB a connection",
-        Work::Connect => "CPU µs a connect",
-        Work::Churn { .. } => "MiB at the end",
+    match scenario.workload {
+        Workload::Traffic { .. } if scenario.is_one_to_one() => "CPU µs a message",
+        Workload::Traffic { .. } => "CPU µs a delivery",
+        Workload::Saturate => "messages a second, more is better",
+        Workload::Idle => "KiB a connection",
+        Workload::Connect => "CPU µs a connect",
+        Workload::Churn { .. } => "MiB at the end",
     }
 }
 
 fn columns(scenario: &Scenario) -> impl Iterator<Item = &'static str> {
-    let columns: &[&str] = match scenario.work {
-        Work::Traffic { .. } | Work::Saturate => {
+    let columns: &[&str] = match scenario.workload {
+        Workload::Traffic { .. } | Workload::Saturate => {
             &["p50 ms", "p99 ms", "p99.9 ms", "received", "expected", ""]
         }
-        Work::Idle => &["% of a core", ""],
-        Work::Connect => &["a second", "a second a core", ""],
-        Work::Churn { .. } => &["connections", "MiB at the ends of twelfths", ""],
+        Workload::Idle => &["% of a core", ""],
+        Workload::Connect => &["a second", "a second a core", ""],
+        Workload::Churn { .. } => &["connections", "MiB at the ends of twelfths", ""],
     };
     columns.iter().copied()
 }
 
 fn cells(scenario: &Scenario, runs: &[Run]) -> Vec<String> {
-    let middle =
-        |of: &dyn Fn(&Run) -> f64| figure(median(&runs.iter().map(of).collect::<Vec<_>>()));
-    let sum = |of: fn(&Run) -> u64| runs.iter().map(of).sum::<u64>();
-    let note = if runs.iter().all(exact) {
+    let median_of = |metric: &dyn Fn(&Run) -> f64| {
+        format_number(median(&runs.iter().map(metric).collect::<Vec<_>>()))
+    };
+    let sum = |metric: fn(&Run) -> u64| runs.iter().map(metric).sum::<u64>();
+    let note = if runs.iter().all(is_exact) {
         String::new()
     } else {
-        let (missing, surplus) = (sum(|run| run.missing), sum(|run| run.surplus));
-        format!(
-            "NOT EXACT: {missing} missing, {surplus} too many, {} closed",
-            sum(|run| run.closed)
-        )
+        let (missing, extra) = (sum(|run| run.missing), sum(|run| run.extra));
+        format!("NOT EXACT: {missing} missing, {extra} too many, {} closed", sum(|run| run.closed))
     };
-    let mut cells = match scenario.work {
-        Work::Traffic { .. } | Work::Saturate => vec![
-            middle(&|run| run.latency.map_or(f64::NAN, |latency| f64::from(latency.p50_us) / 1e3)),
-            middle(&|run| run.latency.map_or(f64::NAN, |latency| f64::from(latency.p99_us) / 1e3)),
-            middle(&|run| run.latency.map_or(f64::NAN, |latency| f64::from(latency.p999_us) / 1e3)),
+    let mut cells = match scenario.workload {
+        Workload::Traffic { .. } | Workload::Saturate => vec![
+            median_of(&|run| {
+                run.latency.map_or(f64::NAN, |latency| f64::from(latency.p50_us) / 1e3)
+            }),
+            median_of(&|run| {
+                run.latency.map_or(f64::NAN, |latency| f64::from(latency.p99_us) / 1e3)
+            }),
+            median_of(&|run| {
+                run.latency.map_or(f64::NAN, |latency| f64::from(latency.p999_us) / 1e3)
+            }),
             sum(|run| run.received).to_string(),
             sum(|run| run.expected).to_string(),
         ],
-        Work::Idle => vec![middle(&|run| run.cpu_us / run.elapsed_s / 1e4)],
-        Work::Connect => vec![
-            middle(&|run| run.clients as f64 / run.elapsed_s),
-            middle(&|run| run.clients as f64 / run.cpu_us * 1e6),
+        Workload::Idle => vec![median_of(&|run| run.cpu_us / run.elapsed_s / 1e4)],
+        Workload::Connect => vec![
+            median_of(&|run| run.clients as f64 / run.elapsed_s),
+            median_of(&|run| run.clients as f64 / run.cpu_us * 1e6),
         ],
-        Work::Churn { .. } => {
-            let last = runs.last().map(|run| run.memory_by_time.as_slice()).unwrap_or_default();
-            let twelfths = last.iter().map(|&bytes| figure(mib(bytes))).collect::<Vec<_>>();
-            vec![sum(|run| run.clients).to_string(), twelfths.join(" ")]
+        Workload::Churn { .. } => {
+            let last = runs.last().map(|run| run.memory_samples.as_slice()).unwrap_or_default();
+            let samples = last.iter().map(|&bytes| format_number(mib(bytes))).collect::<Vec<_>>();
+            vec![sum(|run| run.clients).to_string(), samples.join(" ")]
         }
     };
     cells.push(note);
@@ -218,7 +227,7 @@ fn cells(scenario: &Scenario, runs: &[Run]) -> Vec<String> {
 }
 
 fn run_json(scenario: &Scenario, run: &Run) -> Value {
-    let mut found = json!({
+    let mut object = json!({
         "cost": rounded(cost(scenario, run)),
         "cpu_us": run.cpu_us,
         "generator_cpu_us": run.generator_cpu_us,
@@ -228,27 +237,27 @@ fn run_json(scenario: &Scenario, run: &Run) -> Value {
         "load": run.load,
     });
     if let Some(bytes) = run.memory_bytes {
-        found["memory_bytes"] = bytes.into();
+        object["memory_bytes"] = bytes.into();
     }
-    if !run.memory_by_time.is_empty() {
-        found["memory_by_time"] = json!(run.memory_by_time);
+    if !run.memory_samples.is_empty() {
+        object["memory_by_time"] = json!(run.memory_samples);
     }
     if let Some(rate) = run.highest_rate {
-        found["highest_rate"] = rate.into();
+        object["highest_rate"] = rate.into();
     }
     if run.expected > 0 {
-        found["publications"] = run.publications.into();
-        found["expected"] = run.expected.into();
-        found["received"] = run.received.into();
-        found["missing"] = run.missing.into();
-        found["surplus"] = run.surplus.into();
+        object["publications"] = run.publications.into();
+        object["expected"] = run.expected.into();
+        object["received"] = run.received.into();
+        object["missing"] = run.missing.into();
+        object["surplus"] = run.extra.into();
     }
-    for (name, latency) in [("latency_us", run.latency), ("lateness_us", run.lateness)] {
+    for (name, latency) in [("latency_us", run.latency), ("lateness_us", run.send_lag)] {
         if let Some(Latency { p50_us, p99_us, p999_us }) = latency {
-            found[name] = json!({"p50": p50_us, "p99": p99_us, "p999": p999_us});
+            object[name] = json!({"p50": p50_us, "p99": p99_us, "p999": p999_us});
         }
     }
-    found
+    object
 }
 
 fn mib(bytes: u64) -> f64 {
@@ -265,11 +274,11 @@ fn median(values: &[f64]) -> f64 {
     }
 }
 
-fn least(values: &[f64]) -> f64 {
+fn minimum(values: &[f64]) -> f64 {
     values.iter().copied().fold(f64::INFINITY, f64::min)
 }
 
-fn most(values: &[f64]) -> f64 {
+fn maximum(values: &[f64]) -> f64 {
     values.iter().copied().fold(f64::NEG_INFINITY, f64::max)
 }
 
@@ -278,7 +287,7 @@ fn rounded(value: f64) -> f64 {
 }
 
 /// A number with three digits that mean something.
-fn figure(value: f64) -> String {
+fn format_number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
         size if size >= 10.0 => format!("{value:.1}"),
@@ -287,7 +296,7 @@ fn figure(value: f64) -> String {
 }
 
 /// Columns side by side: the first and the last to the left, figures to the right.
-fn aligned(rows: &[Vec<String>]) -> String {
+fn format_table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or_default();
     let width = |column: usize| {
         rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()

@@ -9,12 +9,12 @@ pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) title: &'static str,
     pub(crate) members: usize,
-    pub(crate) reach: Reach,
-    pub(crate) work: Work,
+    pub(crate) recipients: Recipients,
+    pub(crate) workload: Workload,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Work {
+pub(crate) enum Workload {
     /// Members publish, so many times a second in all.
     Traffic { rate: u32 },
     /// As traffic, at the highest rate that the system bears, then at half of it.
@@ -29,7 +29,7 @@ pub(crate) enum Work {
 
 /// The clients that get a publication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Reach {
+pub(crate) enum Recipients {
     /// Everybody in the publisher's room; there are so many rooms. `history` says whether Orbweb keeps their
     /// history; other systems never do.
     Rooms { rooms: usize, history: bool },
@@ -45,7 +45,7 @@ pub(crate) struct Member {
     pub(crate) node: usize,
     pub(crate) room: usize,
     /// The room that it publishes to.
-    pub(crate) to: usize,
+    pub(crate) target_room: usize,
 }
 
 impl Scenario {
@@ -55,13 +55,14 @@ impl Scenario {
             name,
             title,
             members,
-            reach,
-            work: Work::Traffic { rate },
+            recipients: reach,
+            workload: Workload::Traffic { rate },
         };
-        let rooms_of = |rooms| Reach::Rooms { rooms, history: false };
+        let rooms_of = |rooms| Recipients::Rooms { rooms, history: false };
         let (room, rooms) = (rooms_of(1), rooms_of(100));
-        let stream = Reach::Rooms { rooms: 1, history: true };
-        let (direct, history) = (Reach::User { history: false }, Reach::User { history: true });
+        let stream = Recipients::Rooms { rooms: 1, history: true };
+        let (direct, history) =
+            (Recipients::User { history: false }, Recipients::User { history: true });
         vec![
             traffic("fanout-30", "one room, 30/s", 1000, room, 30),
             traffic("fanout-150", "one room, 150/s", 1000, room, 150),
@@ -98,38 +99,49 @@ impl Scenario {
                 name: "saturate",
                 title: "100 rooms, the most with a p99 below 50 ms; latencies at half of it",
                 members: 1000,
-                reach: rooms,
-                work: Work::Saturate,
+                recipients: rooms,
+                workload: Workload::Saturate,
             },
             // Ten members in a room. The number of rooms follows from that of the members.
-            Self::still("idle", "connected and subscribed", Work::Idle),
-            Self::still("connect", "connects, each with a token and a subscription", Work::Connect),
+            Self::without_traffic("idle", "connected and subscribed", Workload::Idle),
+            Self::without_traffic(
+                "connect",
+                "connects, each with a token and a subscription",
+                Workload::Connect,
+            ),
             Self {
                 name: "churn",
                 title: "users that connect, subscribe, publish to each other and leave",
                 members: 100,
                 // Two in a room, one on each node.
-                reach: Reach::Rooms { rooms: 50, history: true },
-                work: Work::Churn { rate: 50 },
+                recipients: Recipients::Rooms { rooms: 50, history: true },
+                workload: Workload::Churn { rate: 50 },
             },
         ]
     }
 
-    fn still(name: &'static str, title: &'static str, work: Work) -> Self {
-        Self { name, title, members: 0, reach: Reach::Rooms { rooms: 1, history: false }, work }
+    fn without_traffic(name: &'static str, title: &'static str, workload: Workload) -> Self {
+        Self {
+            name,
+            title,
+            members: 0,
+            recipients: Recipients::Rooms { rooms: 1, history: false },
+            workload,
+        }
     }
 
     /// Sets the number of members.
-    pub(crate) fn sized(&mut self, members: u32) {
+    pub(crate) fn set_members(&mut self, members: u32) {
         self.members = members as usize;
-        if matches!(self.work, Work::Idle | Work::Connect) {
-            self.reach = Reach::Rooms { rooms: self.members.div_ceil(10), history: false };
+        if matches!(self.workload, Workload::Idle | Workload::Connect) {
+            self.recipients =
+                Recipients::Rooms { rooms: self.members.div_ceil(10), history: false };
         }
     }
 
     /// Whether it runs only when it is named, because a short run of it says nothing.
-    pub(crate) fn is_long(&self) -> bool {
-        matches!(self.work, Work::Churn { .. })
+    pub(crate) fn is_long_running(&self) -> bool {
+        matches!(self.workload, Workload::Churn { .. })
     }
 
     /// The name's first part.
@@ -138,22 +150,22 @@ impl Scenario {
     }
 
     /// Whether a publication is one delivery.
-    pub(crate) fn one_to_one(&self) -> bool {
-        matches!(self.reach, Reach::User { .. })
+    pub(crate) fn is_one_to_one(&self) -> bool {
+        matches!(self.recipients, Recipients::User { .. })
     }
 
     /// All members: half of each room, and half of the users, on each node.
     pub(crate) fn members(&self) -> Vec<Member> {
-        let member = |number: usize| {
-            let (room, to) = match self.reach {
-                Reach::Rooms { rooms, .. } => {
-                    let room = number / self.members.div_ceil(rooms);
+        let member = |index: usize| {
+            let (room, target_room) = match self.recipients {
+                Recipients::Rooms { rooms, .. } => {
+                    let room = index / self.members.div_ceil(rooms);
                     (room, room)
                 }
                 // The neighbour, who is on the other node.
-                Reach::User { .. } => (number, number ^ 1),
+                Recipients::User { .. } => (index, index ^ 1),
             };
-            Member { user: format!("u{number}"), node: number % 2, room, to }
+            Member { user: format!("u{index}"), node: index % 2, room, target_room }
         };
         (0..self.members).map(member).collect()
     }
@@ -161,9 +173,9 @@ impl Scenario {
     /// The member that sends the publication of this number. Rooms take turns, and so do the members of a
     /// room.
     pub(crate) fn publisher(&self, number: usize) -> usize {
-        let rooms = match self.reach {
-            Reach::Rooms { rooms, .. } => rooms,
-            Reach::User { .. } => self.members,
+        let rooms = match self.recipients {
+            Recipients::Rooms { rooms, .. } => rooms,
+            Recipients::User { .. } => self.members,
         };
         let size = self.members / rooms;
         (number % rooms) * size + (number / rooms) % size

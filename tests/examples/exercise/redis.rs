@@ -3,30 +3,34 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use super::{Node, PATIENCE, Result, TEXT};
+use super::{Node, Result, TEXT, TIMEOUT};
 
 /// Commands in a pipeline.
-const PIPELINE: usize = 16;
+const PIPELINE_DEPTH: usize = 16;
 /// Different keys.
-const KEYS: usize = 2_000;
+const KEY_COUNT: usize = 2_000;
 
 /// Returns how many commands were answered.
 pub(super) fn exercise(nodes: [&Node; 2], rounds: usize) -> Result<usize> {
     let mut commands = 0;
-    for (here, there) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
-        let (mut client, mut subscriber) = (dial(here)?, dial(there)?);
+    for (local, remote) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
+        let (mut client, mut subscriber) = (connect(local)?, connect(remote)?);
         subscriber.write_all(array(&["SUBSCRIBE", "news"]).as_bytes())?;
-        hear(&mut subscriber, &format!("*3\r\n{}{}:1\r\n", bulk("subscribe"), bulk("news")))?;
+        expect_reply(
+            &mut subscriber,
+            &format!("*3\r\n{}{}:1\r\n", bulk("subscribe"), bulk("news")),
+        )?;
         for round in 0..rounds {
-            for at_once in [1, 1, 1, 1, PIPELINE] {
-                let keys = (0..at_once).map(|n| format!("key:{}", (round * PIPELINE + n) % KEYS));
+            for depth in [1, 1, 1, 1, PIPELINE_DEPTH] {
+                let keys =
+                    (0..depth).map(|n| format!("key:{}", (round * PIPELINE_DEPTH + n) % KEY_COUNT));
                 let keys: Vec<String> = keys.collect();
-                let mut call = |command: &dyn Fn(&str) -> String, answer: &str| {
+                let mut call = |command: &dyn Fn(&str) -> String, reply: &str| {
                     client.write_all(
                         keys.iter().map(|key| command(key)).collect::<String>().as_bytes(),
                     )?;
-                    commands += at_once;
-                    hear(&mut client, &answer.repeat(at_once))
+                    commands += depth;
+                    expect_reply(&mut client, &reply.repeat(depth))
                 };
                 call(&|key| array(&["SET", key, TEXT]), "+OK\r\n")?;
                 call(&|key| array(&["SET", key, TEXT, "EX", "60"]), "+OK\r\n")?;
@@ -34,35 +38,38 @@ pub(super) fn exercise(nodes: [&Node; 2], rounds: usize) -> Result<usize> {
                     call(&|key| array(&["GET", key]), &bulk(TEXT))?;
                 }
                 call(&|_| array(&["PUBLISH", "news", TEXT]), ":1\r\n")?;
-                hear(&mut subscriber, &array(&["message", "news", TEXT]).repeat(at_once))?;
+                expect_reply(&mut subscriber, &array(&["message", "news", TEXT]).repeat(depth))?;
             }
         }
         subscriber.write_all(array(&["UNSUBSCRIBE", "news"]).as_bytes())?;
-        hear(&mut subscriber, &format!("*3\r\n{}{}:0\r\n", bulk("unsubscribe"), bulk("news")))?;
+        expect_reply(
+            &mut subscriber,
+            &format!("*3\r\n{}{}:0\r\n", bulk("unsubscribe"), bulk("news")),
+        )?;
     }
     Ok(commands)
 }
 
-fn dial(node: &Node) -> Result<TcpStream> {
+fn connect(node: &Node) -> Result<TcpStream> {
     let socket = TcpStream::connect(node.redis)?;
     socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket)
 }
 
-fn bulk(word: &str) -> String {
-    format!("${}\r\n{word}\r\n", word.len())
+fn bulk(value: &str) -> String {
+    format!("${}\r\n{value}\r\n", value.len())
 }
 
-fn array(words: &[&str]) -> String {
-    format!("*{}\r\n{}", words.len(), words.iter().map(|word| bulk(word)).collect::<String>())
+fn array(values: &[&str]) -> String {
+    format!("*{}\r\n{}", values.len(), values.iter().map(|value| bulk(value)).collect::<String>())
 }
 
-fn hear(socket: &mut TcpStream, expected: &str) -> Result<()> {
-    let mut heard = vec![0; expected.len()];
-    socket.read_exact(&mut heard)?;
-    match heard == expected.as_bytes() {
+fn expect_reply(socket: &mut TcpStream, expected: &str) -> Result<()> {
+    let mut received = vec![0; expected.len()];
+    socket.read_exact(&mut received)?;
+    match received == expected.as_bytes() {
         true => Ok(()),
-        false => Err(format!("a node said {}", heard.escape_ascii()).into()),
+        false => Err(format!("a node said {}", received.escape_ascii()).into()),
     }
 }

@@ -4,39 +4,40 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use orbweb::delivery::core::{Core, Settings};
 use orbweb::delivery::event::{
-    Action, Ask, Event, History, Recover, Request, RequestId, Sending, ShardId, TICK_MS,
+    Action, Event, HistoryQuery, OutgoingFrame, Recover, Request, RequestId, RequestKind, ShardId,
+    TICK_MS,
 };
-use orbweb::ownership::attendance::Sessions;
-use orbweb::ownership::outlook::Outlook;
+use orbweb::delivery::state_machine::{Settings, StateMachine};
 use orbweb::ownership::placement::Placement;
+use orbweb::ownership::presence::SessionTimeouts;
 use orbweb::ownership::serving::Serving;
+use orbweb::ownership::state::ClusterState;
 use orbweb::ownership::validate::check;
 use orbweb::ownership::view::{Member, View};
 use orbweb::protocol::channel::{Channel, ChannelOptions};
 use orbweb::protocol::ids::{ClientId, Incarnation, NodeId};
 use orbweb::protocol::message::{ClientInfo, Message};
-use orbweb::protocol::peer::{Body, PeerFrame, Query};
+use orbweb::protocol::peer::{OperationBody, PeerFrame, Query};
 use orbweb::protocol::time::Millis;
 use orbweb::protocol::user::UserChange;
 use serde::{Deserialize, Serialize};
 
-use super::{outcome, seeds::golden, size};
+use super::{outcome, seeds::golden, size_bucket};
 
 const SLOTS: u16 = 16;
 const NODES: [Incarnation; 3] = [Incarnation(1), Incarnation(2), Incarnation(3)];
 const SETTINGS: Settings = Settings {
     slots: SLOTS,
     copies: 2,
-    sessions: Sessions { offline_after_ms: 500, ttl_ms: 2_000 },
+    sessions: SessionTimeouts { offline_after_ms: 500, ttl_ms: 2_000 },
 };
 /// Most steps of an input that are taken.
 const STEPS_MAX: usize = 64;
 /// Frames that one step may lead to: three nodes say all that they know of 16 slots in far fewer.
 const FRAMES_MAX: usize = 20_000;
 /// Frames of each kind that become seeds.
-const SEEDS_OF_A_KIND: usize = 3;
+const SEEDS_PER_KIND: usize = 3;
 
 /// The next event.
 #[derive(Serialize, Deserialize)]
@@ -44,45 +45,53 @@ enum Step {
     /// A node gets a frame.
     Frame { from: u8, to: u8, frame: Box<PeerFrame> },
     /// A client of a node asks for something in a channel.
-    Ask { node: u8, channel: u8, what: u8 },
+    #[serde(rename = "Ask")]
+    Request { node: u8, channel: u8, what: u8 },
     /// Ticks pass.
     Wait(u8),
     /// These nodes are the cluster from now on; there is one bit for each.
-    See(u8),
+    #[serde(rename = "See")]
+    SetView(u8),
 }
 
 pub(crate) fn run(input: &[u8]) -> u64 {
-    let mut mesh = Mesh::new();
+    let mut cluster = Cluster::new();
     let mut reader = rmp_serde::Deserializer::from_read_ref(input);
     let mut steps = 0;
     while steps < STEPS_MAX
         && let Ok(step) = Step::deserialize(&mut reader)
     {
-        mesh.take(step);
+        cluster.apply(step);
         steps += 1;
     }
-    mesh.wait(2);
-    let sizes = mesh.sizes();
-    outcome((size(steps), size(mesh.replies), mesh.delivered.min(3), mesh.valid, sizes))
+    cluster.advance(2);
+    let sizes = cluster.sizes();
+    outcome((
+        size_bucket(steps),
+        size_bucket(cluster.replies),
+        cluster.delivered.min(3),
+        cluster.valid,
+        sizes,
+    ))
 }
 
 /// The cluster of each set of nodes; there is one bit for each node.
-static OUTLOOKS: LazyLock<[Arc<Outlook>; 8]> = LazyLock::new(|| {
+static CLUSTER_STATES: LazyLock<[Arc<ClusterState>; 8]> = LazyLock::new(|| {
     std::array::from_fn(|bits| {
         let nodes: Vec<_> =
             NODES.into_iter().filter(|node| bits >> (node.0 - 1) & 1 == 1).collect();
-        Arc::new(outlook(&nodes))
+        Arc::new(cluster_state(&nodes))
     })
 });
 
-fn outlook(nodes: &[Incarnation]) -> Outlook {
+fn cluster_state(nodes: &[Incarnation]) -> ClusterState {
     let member = |node: &Incarnation| {
         let name = format!("n{}", { node.0 }).parse().expect("a name");
         Member { id: NodeId { name, incarnation: *node }, weight: 1 }
     };
     let view = View::new(nodes.iter().map(member));
     let placement = Arc::new(Placement::compute(&view, SLOTS));
-    Outlook {
+    ClusterState {
         has_older_nodes: false,
         names: nodes.iter().map(|node| (*node, member(node).id.name)).collect(),
         dead: vec![],
@@ -98,37 +107,37 @@ fn outlook(nodes: &[Incarnation]) -> Outlook {
     }
 }
 
-struct Mesh {
-    cores: BTreeMap<Incarnation, Core>,
+struct Cluster {
+    machines: BTreeMap<Incarnation, StateMachine>,
     now: u64,
-    numbers: u64,
+    last_request: u64,
     replies: usize,
     delivered: usize,
     /// The kinds of the input's frames that cores accepted.
     valid: Vec<std::mem::Discriminant<PeerFrame>>,
     /// Some frames of each kind that cores sent each other, if they are to be kept.
-    seen: Option<Vec<Step>>,
+    recorded: Option<Vec<Step>>,
 }
 
-impl Mesh {
+impl Cluster {
     /// Three nodes that own and follow their slots.
     fn new() -> Self {
-        let core = |node: Incarnation| (node, Core::new(node, SETTINGS, node.0 as u64));
-        let mut mesh = Self {
-            cores: NODES.map(core).into(),
+        let machine = |node: Incarnation| (node, StateMachine::new(node, SETTINGS, node.0 as u64));
+        let mut cluster = Self {
+            machines: NODES.map(machine).into(),
             now: 1,
-            numbers: 0,
+            last_request: 0,
             replies: 0,
             delivered: 0,
             valid: vec![],
-            seen: None,
+            recorded: None,
         };
-        mesh.see(&NODES);
-        mesh.wait(4);
-        mesh
+        cluster.set_view(&NODES);
+        cluster.advance(4);
+        cluster
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         let node = |number: u8| NODES[usize::from(number) % NODES.len()];
         match step {
             Step::Frame { from, to, frame } => {
@@ -137,43 +146,45 @@ impl Mesh {
                 }
                 // The greatest number is a node that nobody knows.
                 let from = if from == u8::MAX { Incarnation(9) } else { node(from) };
-                self.tell(node(to), Event::Frames { from, frames: vec![*frame] });
+                self.dispatch(node(to), Event::Frames { from, frames: vec![*frame] });
             }
-            Step::Ask { node: at, channel, what } => self.ask(node(at), channel, what),
-            Step::Wait(ticks) => self.wait(ticks % 64),
-            Step::See(bits) => {
-                let in_it = |node: &Incarnation| bits >> (node.0 - 1) & 1 == 1;
-                self.see(&NODES.into_iter().filter(in_it).collect::<Vec<_>>());
+            Step::Request { node: at, channel, what: selector } => {
+                self.request(node(at), channel, selector)
+            }
+            Step::Wait(ticks) => self.advance(ticks % 64),
+            Step::SetView(bits) => {
+                let is_member = |node: &Incarnation| bits >> (node.0 - 1) & 1 == 1;
+                self.set_view(&NODES.into_iter().filter(is_member).collect::<Vec<_>>());
             }
         }
     }
 
-    fn wait(&mut self, ticks: u8) {
+    fn advance(&mut self, ticks: u8) {
         for _ in 0..ticks {
             self.now += TICK_MS;
-            NODES.iter().for_each(|node| self.tell(*node, Event::Tick));
+            NODES.iter().for_each(|node| self.dispatch(*node, Event::Tick));
         }
     }
 
-    fn see(&mut self, nodes: &[Incarnation]) {
+    fn set_view(&mut self, nodes: &[Incarnation]) {
         let bits = nodes.iter().fold(0, |bits, node| bits | 1 << (node.0 - 1));
-        let outlook = &OUTLOOKS[bits];
-        nodes.iter().for_each(|node| self.tell(*node, Event::Outlook(outlook.clone())));
+        let state = &CLUSTER_STATES[bits];
+        nodes.iter().for_each(|node| self.dispatch(*node, Event::ClusterState(state.clone())));
     }
 
     /// Hands an event to a node, and then everything that follows from it, until no node sends anything more.
-    fn tell(&mut self, node: Incarnation, event: Event) {
+    fn dispatch(&mut self, node: Incarnation, event: Event) {
         let mut queue = VecDeque::from([(node, event)]);
         let (mut handled, mut actions) = (0, Vec::new());
         while let Some((node, event)) = queue.pop_front() {
             handled += 1;
             assert!(handled < FRAMES_MAX, "nodes never stop talking");
-            let Some(core) = self.cores.get_mut(&node) else { continue };
-            core.handle(event, Millis(self.now), &mut actions);
+            let Some(machine) = self.machines.get_mut(&node) else { continue };
+            machine.handle(event, Millis(self.now), &mut actions);
             for action in actions.drain(..) {
                 match action {
-                    Action::Send(Sending { to, frame, .. }) => {
-                        self.keep(node, to[0], &frame);
+                    Action::Send(OutgoingFrame { to, frame, .. }) => {
+                        self.record(node, to[0], &frame);
                         queue.extend(to.into_iter().map(|to| {
                             (to, Event::Frames { from: node, frames: vec![frame.clone()] })
                         }));
@@ -186,25 +197,25 @@ impl Mesh {
         }
     }
 
-    fn keep(&mut self, from: Incarnation, to: Incarnation, frame: &PeerFrame) {
-        let Some(seen) = &mut self.seen else { return };
+    fn record(&mut self, from: Incarnation, to: Incarnation, frame: &PeerFrame) {
+        let Some(recorded) = &mut self.recorded else { return };
         let kind = std::mem::discriminant(frame);
-        let alike = |step: &&Step| match step {
+        let same_kind = |step: &&Step| match step {
             Step::Frame { frame, .. } => std::mem::discriminant(&**frame) == kind,
             _ => false,
         };
-        if seen.iter().filter(alike).count() < SEEDS_OF_A_KIND {
+        if recorded.iter().filter(same_kind).count() < SEEDS_PER_KIND {
             let number = |node: Incarnation| node.0 as u8 - 1;
             let frame = Box::new(frame.clone());
-            seen.push(Step::Frame { from: number(from), to: number(to), frame });
+            recorded.push(Step::Frame { from: number(from), to: number(to), frame });
         }
     }
 
-    fn ask(&mut self, node: Incarnation, channel: u8, what: u8) {
-        self.numbers += 1;
+    fn request(&mut self, node: Incarnation, channel: u8, selector: u8) {
+        self.last_request += 1;
         let names = ["chat", "#alice", "@alice", "dm:x#a,b"];
         let channel = Channel::parse(names[usize::from(channel) % names.len()]).expect("a name");
-        let client = ClientId(u128::from(what >> 6) + 1);
+        let client = ClientId(u128::from(selector >> 6) + 1);
         let info = ClientInfo {
             user: "alice".into(),
             client,
@@ -213,27 +224,35 @@ impl Mesh {
         };
         let message = Message { data: Bytes::from_static(b"{}"), ..Message::default() };
         let (key, value) = ("k".into(), Bytes::from_static(b"1"));
-        let ask = match what % 11 {
-            0 => Ask::Subscribe { client, info: Some(info), recover: Recover::No },
-            1 => Ask::Subscribe { client, info: None, recover: Recover::Offset(1) },
-            2 => Ask::Unsubscribe { client },
-            3 => Ask::Operation(Body::Publish { message: message.into(), key: None }),
-            4 => Ask::Operation(Body::Publish { message: message.into(), key: Some("key".into()) }),
-            5 => Ask::Read(Query::History(History {
+        let kind = match selector % 11 {
+            0 => RequestKind::Subscribe { client, info: Some(info), recover: Recover::No },
+            1 => RequestKind::Subscribe { client, info: None, recover: Recover::Offset(1) },
+            2 => RequestKind::Unsubscribe { client },
+            3 => RequestKind::Operation(OperationBody::Publish {
+                message: message.into(),
+                key: None,
+            }),
+            4 => RequestKind::Operation(OperationBody::Publish {
+                message: message.into(),
+                key: Some("key".into()),
+            }),
+            5 => RequestKind::Read(Query::History(HistoryQuery {
                 limit: 9,
                 since: None,
                 reverse: false,
                 bytes: u32::MAX,
             })),
-            6 => Ask::Read(Query::Presence),
-            7 => Ask::Read(Query::PresenceStats),
-            _ if channel.inbox_user().is_none() => Ask::Read(Query::User),
-            8 => Ask::Operation(Body::User(UserChange::Set { key, value })),
-            9 => Ask::Operation(Body::User(UserChange::Subscribe(channel.status_of_inbox()))),
-            _ => Ask::Read(Query::Attributes(None)),
+            6 => RequestKind::Read(Query::Presence),
+            7 => RequestKind::Read(Query::PresenceStats),
+            _ if channel.inbox_user().is_none() => RequestKind::Read(Query::User),
+            8 => RequestKind::Operation(OperationBody::User(UserChange::Set { key, value })),
+            9 => RequestKind::Operation(OperationBody::User(UserChange::Subscribe(
+                channel.to_status_channel(),
+            ))),
+            _ => RequestKind::Read(Query::Attributes(None)),
         };
         // Only status channels have a status.
-        if matches!(ask, Ask::Read(Query::User)) && channel.status_user().is_none() {
+        if matches!(kind, RequestKind::Read(Query::User)) && channel.status_user().is_none() {
             return;
         }
         let options = ChannelOptions {
@@ -242,41 +261,46 @@ impl Mesh {
             presence: true,
             join_leave: true,
         };
-        let id = RequestId { shard: ShardId(0), number: self.numbers };
-        self.tell(node, Event::Request(Request { id, channel, options, ask }));
+        let id = RequestId { shard: ShardId(0), number: self.last_request };
+        self.dispatch(node, Event::Request(Request { id, channel, options, kind }));
     }
 
     /// How much the cores hold.
     fn sizes(&self) -> Vec<[u32; 4]> {
-        let of = |core: &Core| {
-            let status = core.status();
+        let sizes_of = |machine: &StateMachine| {
+            let status = machine.status();
             [status.streams, status.parked, status.pending, status.channels]
-                .map(|number| size(number as usize))
+                .map(|number| size_bucket(number as usize))
         };
-        self.cores.values().map(of).collect()
+        self.machines.values().map(sizes_of).collect()
     }
 }
 
 /// Frames between cores while clients ask for everything and a node leaves and comes back; and
 /// golden frames.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let mut mesh = Mesh::new();
-    let owned: u32 = mesh.cores.values().map(|core| core.status().slots_owned).sum();
+    let mut cluster = Cluster::new();
+    let owned: u32 = cluster.machines.values().map(|machine| machine.status().slots_owned).sum();
     assert_eq!(owned, u32::from(SLOTS), "frames must find owners");
-    mesh.seen = Some(vec![]);
-    let asks = |channel: u8| (0..11).map(move |what| Step::Ask { node: what, channel, what });
-    let serve = || (0..4).flat_map(asks).chain([Step::Wait(5)]);
-    let story = || serve().chain([Step::See(3), Step::Wait(30), Step::See(7)]).chain(serve());
-    story().chain([Step::Wait(60)]).for_each(|step| mesh.take(step));
+    cluster.recorded = Some(vec![]);
+    let requests = |channel: u8| {
+        (0..11).map(move |selector| Step::Request { node: selector, channel, what: selector })
+    };
+    let serve = || (0..4).flat_map(requests).chain([Step::Wait(5)]);
+    let scenario =
+        || serve().chain([Step::SetView(3), Step::Wait(30), Step::SetView(7)]).chain(serve());
+    scenario().chain([Step::Wait(60)]).for_each(|step| cluster.apply(step));
 
-    let write = |step: &Step| rmp_serde::to_vec(step).expect("our own types");
-    let begun: Vec<u8> = serve().flat_map(|step| write(&step)).collect();
-    let frames = mesh.seen.take().unwrap_or_default();
+    let encode = |step: &Step| rmp_serde::to_vec(step).expect("our own types");
+    let prefix: Vec<u8> = serve().flat_map(|step| encode(&step)).collect();
+    let frames = cluster.recorded.take().unwrap_or_default();
     let golden = golden(include_str!("../../golden/frames-1.txt"), &[]);
     let golden = golden.iter().filter_map(|bytes| rmp_serde::from_slice(bytes).ok());
     let golden = golden.map(|frame| Step::Frame { from: 0, to: 1, frame });
-    let alone: Vec<Vec<u8>> = frames.iter().chain(&golden.collect::<Vec<_>>()).map(write).collect();
-    let behind = alone.iter().take(frames.len()).map(|frame| [&begun[..], frame].concat());
-    let all: Vec<u8> = story().flat_map(|step| write(&step)).collect();
-    behind.chain([all]).chain(alone.iter().cloned()).collect()
+    let single_frames: Vec<Vec<u8>> =
+        frames.iter().chain(&golden.collect::<Vec<_>>()).map(encode).collect();
+    let prefixed =
+        single_frames.iter().take(frames.len()).map(|frame| [&prefix[..], frame].concat());
+    let all: Vec<u8> = scenario().flat_map(|step| encode(&step)).collect();
+    prefixed.chain([all]).chain(single_frames.iter().cloned()).collect()
 }

@@ -7,7 +7,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use orbweb::peers::identity::ProofKeys;
-use orbweb::peers::lifeline::proof::{LifelinePurpose, ProvenDialler, Unproven, challenge, claim};
+use orbweb::peers::liveness::auth::{
+    AuthError, AuthenticatedDialler, Purpose, authenticate_as_acceptor, authenticate_as_dialler,
+};
 use orbweb::peers::{NodeCredentials, Secret};
 use orbweb::protocol::ids::{Incarnation, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex};
@@ -18,11 +20,11 @@ use super::outcome;
 
 /// More than either end ever says.
 const BUFFER_BYTES: usize = 4_096;
-const STRANGER: u8 = 0;
+const UNAUTHENTICATED: u8 = 0;
 const TO_ACCEPTOR: u8 = 1;
 
-type Claimed = Result<(NodeId, LifelinePurpose), Unproven>;
-type Challenged = Result<(ProvenDialler, LifelinePurpose), Unproven>;
+type DiallerResult = Result<(NodeId, Purpose), AuthError>;
+type AcceptorResult = Result<(AuthenticatedDialler, Purpose), AuthError>;
 
 static KEYS: LazyLock<ProofKeys> = LazyLock::new(|| {
     let secret = Secret::parse("AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=");
@@ -39,10 +41,10 @@ thread_local! {
 }
 
 pub(crate) fn run(input: &[u8]) -> u64 {
-    let Some((&how, rest)) = input.split_first() else { return 0 };
-    RUNTIME.with(|runtime| match how {
-        STRANGER => runtime.block_on(stranger(rest)),
-        way => runtime.block_on(changed(way == TO_ACCEPTOR, rest)),
+    let Some((&mode, rest)) = input.split_first() else { return 0 };
+    RUNTIME.with(|runtime| match mode {
+        UNAUTHENTICATED => runtime.block_on(unauthenticated_peer(rest)),
+        direction => runtime.block_on(tampered_handshake(direction == TO_ACCEPTOR, rest)),
     })
 }
 
@@ -51,75 +53,89 @@ fn node(name: &str, incarnation: u128) -> NodeId {
 }
 
 /// Neither end believes a stranger, who doesn't know the secret.
-async fn stranger(said: &[u8]) -> u64 {
-    let said = &said[..said.len().min(BUFFER_BYTES)];
-    let ends = async || {
+async fn unauthenticated_peer(input: &[u8]) -> u64 {
+    let input = &input[..input.len().min(BUFFER_BYTES)];
+    let stream_pair = async || {
         let (mut own, other) = duplex(BUFFER_BYTES);
-        own.write_all(said).await.expect("there is room for it");
+        own.write_all(input).await.expect("there is room for it");
         own.shutdown().await.expect("an open stream");
         (own, other)
     };
-    let (_own, mut other) = ends().await;
-    let to_acceptor = challenge(&mut other, &KEYS, &node("b", 2), |_| LifelinePurpose::Keep).await;
-    let (_own, mut other) = ends().await;
+    let (_own, mut other) = stream_pair().await;
+    let to_acceptor =
+        authenticate_as_acceptor(&mut other, &KEYS, &node("b", 2), |_| Purpose::Liveness).await;
+    let (_own, mut other) = stream_pair().await;
     let to_dialler =
-        claim(&mut other, &KEYS, &node("a", 1), &node("b", 2), LifelinePurpose::Keep).await;
+        authenticate_as_dialler(&mut other, &KEYS, &node("a", 1), &node("b", 2), Purpose::Liveness)
+            .await;
     assert!(to_acceptor.is_err() && to_dialler.is_err(), "a stranger is believed");
-    outcome((kind(to_acceptor.err()), kind(to_dialler.err())))
+    outcome((error_kind(to_acceptor.err()), error_kind(to_dialler.err())))
 }
 
-fn kind(error: Option<Unproven>) -> u8 {
+fn error_kind(error: Option<AuthError>) -> u8 {
     match error {
         None => 0,
-        Some(Unproven::Broken(_)) => 1,
-        Some(Unproven::Garbled) => 2,
-        Some(Unproven::Wrong) => 3,
+        Some(AuthError::Io(_)) => 1,
+        Some(AuthError::Malformed) => 2,
+        Some(AuthError::InvalidProof) => 3,
     }
 }
 
 /// Changes are pairs: how many bytes after the change before, and which bits are flipped there.
-async fn changed(to_acceptor: bool, changes: &[u8]) -> u64 {
+async fn tampered_handshake(to_acceptor: bool, flips: &[u8]) -> u64 {
     let (one, other) = duplex(BUFFER_BYTES);
-    let (to_a, to_b) = if to_acceptor { (&[][..], changes) } else { (changes, &[][..]) };
-    let (mut a_end, mut b_end) = (Changed::new(one, to_a), Changed::new(other, to_b));
+    let (to_a, to_b) = if to_acceptor { (&[][..], flips) } else { (flips, &[][..]) };
+    let (mut stream_a, mut stream_b) =
+        (TamperedStream::new(one, to_a), TamperedStream::new(other, to_b));
     // An end drops its stream when it is done, as the product does.
     let dialler = async move {
-        let met =
-            claim(&mut a_end, &KEYS, &node("a", 1), &node("b", 2), LifelinePurpose::Keep).await;
-        (met, a_end.touched)
+        let result = authenticate_as_dialler(
+            &mut stream_a,
+            &KEYS,
+            &node("a", 1),
+            &node("b", 2),
+            Purpose::Liveness,
+        )
+        .await;
+        (result, stream_a.tampered)
     };
     let acceptor = async move {
-        let met = challenge(&mut b_end, &KEYS, &node("b", 2), |_| LifelinePurpose::Keep).await;
-        (met, b_end.touched)
+        let result =
+            authenticate_as_acceptor(&mut stream_b, &KEYS, &node("b", 2), |_| Purpose::Liveness)
+                .await;
+        (result, stream_b.tampered)
     };
-    let met = timeout(Duration::from_secs(2), async { tokio::join!(dialler, acceptor) }).await;
-    let Ok(((claimed, touched_a), (challenged, touched_b))) = met else { return outcome("late") };
-    let (claimed, challenged): (Claimed, Challenged) = (claimed, challenged);
-    assert!(!touched_a || claimed.is_err(), "the dialler believes a changed answer");
-    assert!(!touched_b || challenged.is_err(), "the acceptor believes a changed claim");
-    if !touched_a && !touched_b {
-        assert_eq!(claimed.as_ref().ok(), Some(&(node("b", 2), LifelinePurpose::Keep)));
-        assert!(challenged.is_ok(), "an honest caller is refused");
+    let result = timeout(Duration::from_secs(2), async { tokio::join!(dialler, acceptor) }).await;
+    let Ok(((dialler_result, tampered_a), (acceptor_result, tampered_b))) = result else {
+        return outcome("late");
+    };
+    let (dialler_result, acceptor_result): (DiallerResult, AcceptorResult) =
+        (dialler_result, acceptor_result);
+    assert!(!tampered_a || dialler_result.is_err(), "the dialler believes a changed answer");
+    assert!(!tampered_b || acceptor_result.is_err(), "the acceptor believes a changed claim");
+    if !tampered_a && !tampered_b {
+        assert_eq!(dialler_result.as_ref().ok(), Some(&(node("b", 2), Purpose::Liveness)));
+        assert!(acceptor_result.is_ok(), "an honest caller is refused");
     }
-    outcome((kind(claimed.err()), kind(challenged.err())))
+    outcome((error_kind(dialler_result.err()), error_kind(acceptor_result.err())))
 }
 
 /// A stream in which some bytes are changed when they are read.
-struct Changed {
+struct TamperedStream {
     stream: DuplexStream,
     /// Where the next change is, counted from here, and what is flipped.
-    changes: Vec<(usize, u8)>,
-    touched: bool,
+    flips: Vec<(usize, u8)>,
+    tampered: bool,
 }
 
-impl Changed {
-    fn new(stream: DuplexStream, changes: &[u8]) -> Self {
-        let pairs = changes.chunks_exact(2).map(|pair| (usize::from(pair[0]), pair[1]));
-        Self { stream, changes: pairs.rev().collect(), touched: false }
+impl TamperedStream {
+    fn new(stream: DuplexStream, flips: &[u8]) -> Self {
+        let pairs = flips.chunks_exact(2).map(|pair| (usize::from(pair[0]), pair[1]));
+        Self { stream, flips: pairs.rev().collect(), tampered: false }
     }
 }
 
-impl AsyncRead for Changed {
+impl AsyncRead for TamperedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -129,21 +145,21 @@ impl AsyncRead for Changed {
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         for byte in &mut buffer.filled_mut()[before..] {
             let mut flipped = 0;
-            while let Some((0, bits)) = self.changes.last().copied() {
+            while let Some((0, bits)) = self.flips.last().copied() {
                 flipped ^= bits;
-                self.changes.pop();
+                self.flips.pop();
             }
             *byte ^= flipped;
-            self.touched |= flipped != 0;
-            if let Some((away, _)) = self.changes.last_mut() {
-                *away -= 1;
+            self.tampered |= flipped != 0;
+            if let Some((distance, _)) = self.flips.last_mut() {
+                *distance -= 1;
             }
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Changed {
+impl AsyncWrite for TamperedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -160,11 +176,27 @@ impl AsyncWrite for Changed {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let nobody =
-        [&[STRANGER, 1][..], &[7; 32], &[0; 16], &[1, b'b'], &[0; 16], &[1, b'a'], &[1], &[9; 32]];
-    let long_name = [&[STRANGER, 1][..], &[7; 32], &[0; 16], &[65], &[b'x'; 65]];
-    let acceptor =
-        [&[STRANGER][..], b"lifelin\x01", &[7; 32], &[1], &[0; 16], &[1, b'b'], &[1], &[9; 32]];
+    let forged_dialler = [
+        &[UNAUTHENTICATED, 1][..],
+        &[7; 32],
+        &[0; 16],
+        &[1, b'b'],
+        &[0; 16],
+        &[1, b'a'],
+        &[1],
+        &[9; 32],
+    ];
+    let long_name = [&[UNAUTHENTICATED, 1][..], &[7; 32], &[0; 16], &[65], &[b'x'; 65]];
+    let forged_acceptor = [
+        &[UNAUTHENTICATED][..],
+        b"lifelin\x01",
+        &[7; 32],
+        &[1],
+        &[0; 16],
+        &[1, b'b'],
+        &[1],
+        &[9; 32],
+    ];
     let others: [&[u8]; 5] = [
         b"\0HTTP/1.1 400 Bad Request\r\n\r\n",
         &[TO_ACCEPTOR],
@@ -173,5 +205,6 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         &[2, 60, 255],
     ];
     let others = others.map(<[u8]>::to_vec);
-    [vec![nobody.concat(), long_name.concat(), acceptor.concat()], others.into()].concat()
+    [vec![forged_dialler.concat(), long_name.concat(), forged_acceptor.concat()], others.into()]
+        .concat()
 }

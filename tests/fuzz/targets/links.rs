@@ -1,6 +1,6 @@
 //! The bytes on links: control frames, refusals, and the frames of a lane.
 use bytes::{Bytes, BytesMut};
-use orbweb::peers::frames::{FrameError, LaneFrame, cut};
+use orbweb::peers::frames::{FrameError, LaneFrame, split_frame};
 use orbweb::protocol::link::{LinkFrame, PROTOCOL_MAX, PROTOCOL_MIN, Refusal};
 use orbweb::protocol::peer::FRAME_BYTES_MAX;
 
@@ -38,11 +38,11 @@ fn refusal(input: &[u8]) -> String {
 }
 
 fn lane(input: &[u8]) -> u8 {
-    match LaneFrame::read(Bytes::copy_from_slice(input)) {
+    match LaneFrame::parse(Bytes::copy_from_slice(input)) {
         Ok(LaneFrame::Direct(frame)) => {
             let encoded = rmp_serde::to_vec(&frame).expect("a frame that was read can be written");
-            let again = rmp_serde::from_slice(&encoded);
-            assert_eq!(frame, again.expect("and read again"));
+            let decoded = rmp_serde::from_slice(&encoded);
+            assert_eq!(frame, decoded.expect("and read again"));
             1
         }
         Ok(LaneFrame::Relay { frame, .. }) => {
@@ -59,10 +59,10 @@ fn lane(input: &[u8]) -> u8 {
 fn stream(input: &[u8]) -> usize {
     let length = u32::try_from(input.len()).expect("a short input").to_le_bytes();
     let mut stream = BytesMut::from(&[&length, input, &length[..2]].concat()[..]);
-    let frame = cut(&mut stream, input.len()).expect("a length within the limit");
+    let frame = split_frame(&mut stream, input.len()).expect("a length within the limit");
     assert_eq!((frame.as_deref(), &stream[..]), (Some(input), &length[..2]));
     let (mut stream, mut frames) = (BytesMut::from(input), 0);
-    while let Ok(Some(frame)) = cut(&mut stream, FRAME_BYTES_MAX) {
+    while let Ok(Some(frame)) = split_frame(&mut stream, FRAME_BYTES_MAX) {
         frames += 1;
         assert!(frame.len() + 4 <= input.len());
     }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::mutate::Form;
+use crate::mutate::InputFormat;
 
 /// CPU time that one input may take, without optimisation. Sound inputs take milliseconds; work that
 /// grows faster than its input gets here.
@@ -41,7 +41,7 @@ pub(crate) struct Target {
     /// Inputs to begin with.
     pub(crate) seeds: fn() -> Vec<Vec<u8>>,
     /// The kind of its inputs.
-    pub(crate) form: Form,
+    pub(crate) form: InputFormat,
 }
 
 impl Target {
@@ -49,15 +49,15 @@ impl Target {
     pub(crate) fn run(&self, input: &[u8]) -> u64 {
         let before = cpu_time();
         let outcome = (self.run)(input);
-        let took = cpu_time().saturating_sub(before);
+        let elapsed = cpu_time().saturating_sub(before);
         timing::assert_within(
             INPUT_CPU_MAX,
-            took,
+            elapsed,
             format_args!("an input of {} bytes", input.len()),
         );
         // Filling so much memory takes longer than this.
         #[cfg(target_os = "linux")]
-        if took > Duration::from_millis(20) {
+        if elapsed > Duration::from_millis(20) {
             assert!(resident_kb() < MEMORY_KB_MAX, "fills memory with {} bytes", input.len());
         }
         outcome
@@ -78,19 +78,54 @@ fn resident_kb() -> u64 {
 
 /// All targets.
 pub(crate) const TARGETS: &[Target] = &[
-    Target { name: "websocket", run: websocket::run, seeds: websocket::seeds, form: Form::Bytes },
-    Target { name: "commands", run: commands::run, seeds: commands::seeds, form: Form::Text },
-    Target { name: "messages", run: messages::run, seeds: messages::seeds, form: Form::Bytes },
-    Target { name: "payloads", run: payloads::run, seeds: payloads::seeds, form: Form::Text },
-    Target { name: "tokens", run: tokens::run, seeds: tokens::seeds, form: Form::Text },
-    Target { name: "names", run: names::run, seeds: names::seeds, form: Form::Text },
-    Target { name: "settings", run: settings::run, seeds: settings::seeds, form: Form::Text },
-    Target { name: "gossip", run: gossip::run, seeds: gossip::seeds, form: Form::Text },
-    Target { name: "links", run: links::run, seeds: links::seeds, form: Form::MessagePack },
-    Target { name: "lifelines", run: lifelines::run, seeds: lifelines::seeds, form: Form::Bytes },
-    Target { name: "cores", run: cores::run, seeds: cores::seeds, form: Form::MessagePack },
-    Target { name: "workerman", run: workerman::run, seeds: workerman::seeds, form: Form::Text },
-    Target { name: "resp", run: resp::run, seeds: resp::seeds, form: Form::Text },
+    Target {
+        name: "websocket",
+        run: websocket::run,
+        seeds: websocket::seeds,
+        form: InputFormat::Bytes,
+    },
+    Target {
+        name: "commands",
+        run: commands::run,
+        seeds: commands::seeds,
+        form: InputFormat::Text,
+    },
+    Target {
+        name: "messages",
+        run: messages::run,
+        seeds: messages::seeds,
+        form: InputFormat::Bytes,
+    },
+    Target {
+        name: "payloads",
+        run: payloads::run,
+        seeds: payloads::seeds,
+        form: InputFormat::Text,
+    },
+    Target { name: "tokens", run: tokens::run, seeds: tokens::seeds, form: InputFormat::Text },
+    Target { name: "names", run: names::run, seeds: names::seeds, form: InputFormat::Text },
+    Target {
+        name: "settings",
+        run: settings::run,
+        seeds: settings::seeds,
+        form: InputFormat::Text,
+    },
+    Target { name: "gossip", run: gossip::run, seeds: gossip::seeds, form: InputFormat::Text },
+    Target { name: "links", run: links::run, seeds: links::seeds, form: InputFormat::MessagePack },
+    Target {
+        name: "lifelines",
+        run: lifelines::run,
+        seeds: lifelines::seeds,
+        form: InputFormat::Bytes,
+    },
+    Target { name: "cores", run: cores::run, seeds: cores::seeds, form: InputFormat::MessagePack },
+    Target {
+        name: "workerman",
+        run: workerman::run,
+        seeds: workerman::seeds,
+        form: InputFormat::Text,
+    },
+    Target { name: "resp", run: resp::run, seeds: resp::seeds, form: InputFormat::Text },
 ];
 
 /// The target of this name.
@@ -100,13 +135,13 @@ pub(crate) fn find(name: &str) -> &'static Target {
 }
 
 /// An outcome as a number.
-fn outcome(of: impl Hash) -> u64 {
+fn outcome(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    of.hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 
 /// How large a number is, for outcomes. Otherwise each number would be a new outcome.
-fn size(number: usize) -> u32 {
+fn size_bucket(number: usize) -> u32 {
     usize::BITS - number.leading_zeros()
 }

@@ -6,35 +6,35 @@ use orbweb::config::HostPort;
 use orbweb::protocol::channel::{CHANNEL_BYTES_MAX, Channel};
 use orbweb::protocol::ids::{ClientId, Incarnation, NodeName, StreamEpoch};
 
-use super::{outcome, seeds::texts};
+use super::{outcome, seeds::string_literals};
 
 /// An odd number of slots shows a slot that isn't made of the whole key.
 const SLOTS: u16 = 1_021;
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let text = String::from_utf8_lossy(input);
-    let read = [
-        survives::<NodeName>(&text),
-        survives::<Incarnation>(&text),
-        survives::<ClientId>(&text),
-        survives::<StreamEpoch>(&text),
-        address_survives(&text),
+    let parsed = [
+        round_trips::<NodeName>(&text),
+        round_trips::<Incarnation>(&text),
+        round_trips::<ClientId>(&text),
+        round_trips::<StreamEpoch>(&text),
+        address_round_trips(&text),
     ];
-    has_an_inbox(&text);
+    check_inbox(&text);
     match Channel::parse(&text) {
-        Ok(channel) => outcome((read, channel_is_sound(&channel, &text))),
+        Ok(channel) => outcome((parsed, check_channel(&channel, &text))),
         Err(error) => {
             let cause: String = error.to_string().chars().filter(|c| !c.is_numeric()).collect();
-            outcome((read, cause))
+            outcome((parsed, cause))
         }
     }
 }
 
 /// A name that was read is written in a form that is read as the same name.
-fn survives<T: FromStr<Err: Display> + Display + PartialEq>(text: &str) -> bool {
+fn round_trips<T: FromStr<Err: Display> + Display + PartialEq>(text: &str) -> bool {
     match text.parse::<T>() {
         Ok(name) => {
-            assert!(name.to_string().parse::<T>().is_ok_and(|again| again == name), "{name}");
+            assert!(name.to_string().parse::<T>().is_ok_and(|reparsed| reparsed == name), "{name}");
             true
         }
         Err(error) => {
@@ -45,57 +45,62 @@ fn survives<T: FromStr<Err: Display> + Display + PartialEq>(text: &str) -> bool 
 }
 
 /// IP addresses may be written in several ways, and are shown in one.
-fn address_survives(text: &str) -> bool {
+fn address_round_trips(text: &str) -> bool {
     let Ok(address) = text.parse::<HostPort>() else { return false };
-    let again = address.to_string().parse::<HostPort>().expect("what is shown can be read");
-    assert_eq!((address.literal(), address.port), (again.literal(), again.port));
-    address.literal().is_some() || address == again
+    let reparsed = address.to_string().parse::<HostPort>().expect("what is shown can be read");
+    assert_eq!((address.literal(), address.port), (reparsed.literal(), reparsed.port));
+    address.literal().is_some() || address == reparsed
 }
 
 /// Every user id has an inbox, for that user alone.
-fn has_an_inbox(user: &str) {
+fn check_inbox(user: &str) {
     let Ok(inbox) = Channel::inbox(user) else { return };
     if user.is_empty() {
         return;
     }
-    assert!(inbox.inbox_user().is_some() && inbox.admits(user), "{inbox} isn't for {user:?}");
+    assert!(inbox.inbox_user().is_some() && inbox.allows_user(user), "{inbox} isn't for {user:?}");
     let parts = user.split([',', ';', '&']);
     for other in parts.chain([inbox.as_str(), inbox.key(), &format!("{user}x")]) {
-        assert!(other == user || !inbox.admits(other), "{inbox} is for {other:?}, too");
+        assert!(other == user || !inbox.allows_user(other), "{inbox} is for {other:?}, too");
     }
 }
 
-fn channel_is_sound(channel: &Channel, text: &str) -> [bool; 5] {
+fn check_channel(channel: &Channel, text: &str) -> [bool; 5] {
     assert_eq!(channel.as_str(), text);
     // In a user id, a comma and a `&` count as one byte each, however they are written.
-    let meant = text.replace("&comma;", ",").replace("&amp;", "&");
-    assert!(!text.is_empty() && meant.len() <= CHANNEL_BYTES_MAX, "{} bytes", meant.len());
+    let unescaped = text.replace("&comma;", ",").replace("&amp;", "&");
+    assert!(!text.is_empty() && unescaped.len() <= CHANNEL_BYTES_MAX, "{} bytes", unescaped.len());
     assert!(!channel.key().is_empty(), "the ring has nothing to hash");
     assert!(channel.slot(SLOTS).0 < SLOTS);
     if channel.inbox_user().is_some() {
-        assert!(!channel.admits(""), "an inbox is for its user");
-        let status = channel.status_of_inbox();
-        assert_eq!(status.inbox_of_status(), *channel);
+        assert!(!channel.allows_user(""), "an inbox is for its user");
+        let status = channel.to_status_channel();
+        assert_eq!(status.to_inbox(), *channel);
         assert_eq!(status.slot(SLOTS), channel.slot(SLOTS), "both are kept by one owner");
     }
     if channel.status_user().is_some() {
-        assert!(channel.admits("") && channel.admits(text), "anybody may ask for a status");
+        assert!(
+            channel.allows_user("") && channel.allows_user(text),
+            "anybody may ask for a status"
+        );
     }
     assert!(channel.inbox_user().is_none() || channel.status_user().is_none());
     if let Some(namespace) = channel.namespace() {
         assert!(text.starts_with(&format!("{namespace}:")), "{namespace:?}");
     }
     let json = serde_json::to_string(channel).expect("a text");
-    assert!(serde_json::from_str::<Channel>(&json).is_ok_and(|again| again == *channel));
+    assert!(serde_json::from_str::<Channel>(&json).is_ok_and(|reparsed| reparsed == *channel));
     [
         channel.inbox_user().is_some(),
         channel.status_user().is_some(),
         channel.namespace().is_some(),
-        channel.admits(""),
-        channel.admits("a"),
+        channel.allows_user(""),
+        channel.allows_user("a"),
     ]
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    texts(|text| (1..=CHANNEL_BYTES_MAX + 1).contains(&text.len()) && !text.contains([' ', '{']))
+    string_literals(|text| {
+        (1..=CHANNEL_BYTES_MAX + 1).contains(&text.len()) && !text.contains([' ', '{'])
+    })
 }

@@ -4,71 +4,76 @@ use bytes::BytesMut;
 use orbweb::redis::commands::{self, CommandKind};
 use orbweb::redis::glob;
 use orbweb::redis::resp::{
-    RequestReader, RespFault, RespLimits, RespRequest, RespVersion, write_push,
+    ProtocolError, RequestReader, RespLimits, RespRequest, RespVersion, write_push,
 };
 use orbweb::redis::values::{ValueCall, ValueOverlay};
 
-use super::{outcome, size};
+use super::{outcome, size_bucket};
 
-const LIMITS: RespLimits = RespLimits { words_max: 12, bytes_max: 400 };
-const NO_LIMITS: RespLimits = RespLimits { words_max: usize::MAX, bytes_max: usize::MAX };
+const LIMITS: RespLimits = RespLimits { args_max: 12, bytes_max: 400 };
+const NO_LIMITS: RespLimits = RespLimits { args_max: usize::MAX, bytes_max: usize::MAX };
 /// Commands of one input that run. Each may make a value of megabytes.
-const RUN_MAX: usize = 16;
+const COMMANDS_MAX: usize = 16;
 
 /// The words of each request; none for one that was too large.
 type Requests = Vec<Vec<Vec<u8>>>;
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let whole = read(input, usize::MAX, LIMITS);
-    for piece in [1, 7] {
-        assert_eq!(read(input, piece.max(input.len() / 1_024), LIMITS), whole, "in pieces");
+    for chunk_size in [1, 7] {
+        assert_eq!(read(input, chunk_size.max(input.len() / 1_024), LIMITS), whole, "in pieces");
     }
-    let (requests, fault) = whole;
-    let (mut values, mut answers) = (ValueOverlay::default(), Vec::new());
-    for request in requests.iter().filter(|words| !words.is_empty()).take(RUN_MAX) {
-        let words: Vec<_> = request.iter().map(Vec::as_slice).collect();
+    let (requests, error) = whole;
+    let (mut values, mut replies) = (ValueOverlay::default(), Vec::new());
+    for request in requests.iter().filter(|args| !args.is_empty()).take(COMMANDS_MAX) {
+        let args: Vec<_> = request.iter().map(Vec::as_slice).collect();
         let mut written = BytesMut::new();
-        write_push(&words, RespVersion::Two, &mut written);
+        write_push(&args, RespVersion::Two, &mut written);
         assert_eq!(read(&written, usize::MAX, NO_LIMITS), (vec![request.clone()], None));
-        answers.push(answer(&words, &mut values));
+        replies.push(execute(&args, &mut values));
     }
-    outcome((fault.map(|it| std::mem::discriminant(&it)), size(requests.len()), answers.last()))
+    outcome((
+        error.map(|it| std::mem::discriminant(&it)),
+        size_bucket(requests.len()),
+        replies.last(),
+    ))
 }
 
-fn read(bytes: &[u8], piece: usize, limits: RespLimits) -> (Requests, Option<RespFault>) {
-    let (mut reader, mut input, mut got) = (RequestReader::default(), BytesMut::new(), Vec::new());
-    for piece in bytes.chunks(piece) {
-        input.extend_from_slice(piece);
+fn read(bytes: &[u8], chunk: usize, limits: RespLimits) -> (Requests, Option<ProtocolError>) {
+    let (mut reader, mut input, mut requests) =
+        (RequestReader::default(), BytesMut::new(), Vec::new());
+    for chunk in bytes.chunks(chunk) {
+        input.extend_from_slice(chunk);
         while let Some(next) = reader.next(&mut input, limits).transpose() {
-            got.push(match next {
-                Ok(RespRequest::Command(words)) => words.iter().map(|it| it.to_vec()).collect(),
+            requests.push(match next {
+                Ok(RespRequest::Command(args)) => args.iter().map(|it| it.to_vec()).collect(),
                 Ok(RespRequest::TooLarge) => Vec::new(),
-                Err(fault) => return (got, Some(fault)),
+                Err(error) => return (requests, Some(error)),
             });
         }
     }
-    (got, None)
+    (requests, None)
 }
 
 /// The command, and the first byte of its answer.
-fn answer(words: &[&[u8]], values: &mut ValueOverlay) -> (&'static str, u8) {
-    let found = commands::find(words);
-    let answer = match found.as_ref().map(|command| command.kind) {
+fn execute(args: &[&[u8]], values: &mut ValueOverlay) -> (&'static str, u8) {
+    let found = commands::lookup(args);
+    let reply = match found.as_ref().map(|command| command.kind) {
         Ok(CommandKind::Read(plan) | CommandKind::Write(plan)) => {
-            let plan = plan(&ValueCall { words, database: 0, now_ms: 1_800_000_000_000 });
+            let plan = plan(&ValueCall { args, database: 0, now_ms: 1_800_000_000_000 });
             plan.map_or_else(|error| error, |plan| plan.run_on(values))
         }
         Ok(_) => {
-            let [.., pattern, name] = words else { return ("", 0) };
+            let [.., pattern, name] = args else { return ("", 0) };
             let pattern = &pattern[..pattern.len().min(glob::PATTERN_BYTES_MAX)];
-            return ("", glob::fits(pattern, name).into());
+            return ("", glob::matches(pattern, name).into());
         }
-        Err(fault) => fault.reply(words),
+        Err(error) => error.to_reply(args),
     };
     let mut out = BytesMut::new();
-    answer.write(RespVersion::Three, &mut out);
+    reply.write(RespVersion::Three, &mut out);
     if out[0] == b'-' {
-        assert_eq!(out.iter().position(|byte| *byte == b'\n'), Some(out.len() - 1), "{answer:?}");
+        assert_eq!(out.iter().position(|byte| *byte == b'\n'), Some(out.len() - 1), "{reply:?}");
     }
     (found.map_or("", |command| command.name), out[0])
 }

@@ -3,36 +3,36 @@ use std::fs;
 use std::path::Path;
 
 /// Every text that stands between quotation marks below `src`, in the tests too.
-pub(crate) fn texts(wanted: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
+pub(crate) fn string_literals(accept: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
-    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut |source| {
-        found.extend(literals(source).into_iter().filter(|text| wanted(text)));
+    for_each_source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut |source| {
+        found.extend(extract_literals(source).into_iter().filter(|text| accept(text)));
     });
     found.sort();
     found.dedup();
     found.into_iter().map(String::into_bytes).collect()
 }
 
-fn sources(folder: &Path, on: &mut impl FnMut(&str)) {
-    for entry in fs::read_dir(folder).expect("the crate's sources").flatten() {
+fn for_each_source(directory: &Path, visit: &mut impl FnMut(&str)) {
+    for entry in fs::read_dir(directory).expect("the crate's sources").flatten() {
         let path = entry.path();
         if path.is_dir() {
-            sources(&path, on);
+            for_each_source(&path, visit);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            on(&fs::read_to_string(&path).expect("a source file"));
+            visit(&fs::read_to_string(&path).expect("a source file"));
         }
     }
 }
 
 /// The texts of a Rust source. A quotation mark in a comment may bring others: they are seeds, too.
-fn literals(source: &str) -> Vec<String> {
+fn extract_literals(source: &str) -> Vec<String> {
     let (mut found, mut rest) = (Vec::new(), source);
     while let Some(at) = rest.find('"') {
         let before = &rest[..at];
         let hashes = before.len() - before.trim_end_matches('#').len();
         let raw = before[..at - hashes].ends_with('r');
         rest = &rest[at + 1..];
-        let text = if raw { raw_text(rest, hashes) } else { escaped_text(rest) };
+        let text = if raw { parse_raw_string(rest, hashes) } else { parse_escaped_string(rest) };
         let Some((text, length)) = text else { break };
         found.push(text);
         rest = &rest[length..];
@@ -40,13 +40,13 @@ fn literals(source: &str) -> Vec<String> {
     found
 }
 
-fn raw_text(rest: &str, hashes: usize) -> Option<(String, usize)> {
+fn parse_raw_string(rest: &str, hashes: usize) -> Option<(String, usize)> {
     let end = format!("\"{}", "#".repeat(hashes));
     let length = rest.find(&end)?;
     Some((rest[..length].to_owned(), length + end.len()))
 }
 
-fn escaped_text(rest: &str) -> Option<(String, usize)> {
+fn parse_escaped_string(rest: &str) -> Option<(String, usize)> {
     let (mut text, mut chars) = (String::new(), rest.char_indices().peekable());
     while let Some((at, char)) = chars.next() {
         match char {

@@ -5,10 +5,10 @@ use std::fs;
 
 use orbweb::config::layers::Flag;
 use orbweb::config::secret::MASK;
-use orbweb::config::{Config, ConfigError, Layers, Problem, Surroundings};
+use orbweb::config::{Config, ConfigError, Layers, Problem, ProcessEnv};
 use tempfile::NamedTempFile;
 
-use super::{outcome, seeds::texts};
+use super::{outcome, seeds::string_literals};
 
 thread_local! {
     static FILE: LazyCell<NamedTempFile> =
@@ -21,12 +21,12 @@ const FILE_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let text = String::from_utf8_lossy(&input[..input.len().min(FILE_BYTES_MAX)]);
-    let (mut file, mut flags, mut around) = (String::new(), vec![], Surroundings::default());
+    let (mut file, mut flags, mut host) = (String::new(), vec![], ProcessEnv::default());
     for line in text.split_inclusive('\n') {
         let pair = line.trim_end().split_once('=');
         match pair.map(|(name, value)| (name.to_owned(), value.to_owned())) {
             Some((name, value)) if name.starts_with("ORBWEB_") && name != "ORBWEB_CONFIG" => {
-                around.environment.insert(name, value);
+                host.environment.insert(name, value);
             }
             Some((flag, value)) if flag.starts_with("--") => {
                 let key = flag.trim_start_matches('-').to_owned();
@@ -35,9 +35,9 @@ pub(crate) fn run(input: &[u8]) -> u64 {
             _ => file.push_str(line),
         }
     }
-    match load(&file, flags, &around) {
+    match load(&file, flags, &host) {
         Ok(config) => {
-            shows_itself(&config);
+            check_round_trip(&config);
             outcome(config.origins.keys().collect::<Vec<_>>())
         }
         Err(error) => {
@@ -47,24 +47,24 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     }
 }
 
-fn load(file: &str, flags: Vec<Flag>, around: &Surroundings) -> Result<Config, ConfigError> {
+fn load(file: &str, flags: Vec<Flag>, host: &ProcessEnv) -> Result<Config, ConfigError> {
     FILE.with(|path| {
         fs::write(path.path(), file).expect("a writable file");
-        Config::load(&Layers { file: Some(path.path().to_owned()), flags }, around)
+        Config::load(&Layers { file: Some(path.path().to_owned()), flags }, host)
     })
 }
 
 /// `config show` prints a file that gives the same settings, unless it masks secrets.
-fn shows_itself(config: &Config) {
+fn check_round_trip(config: &Config) {
     let shown = config.to_toml();
     if shown.contains(MASK) {
         return;
     }
-    let again = load(&shown, vec![], &Surroundings::default());
-    let again =
-        again.unwrap_or_else(|error| panic!("{error}\nis said of what was shown:\n{shown}"));
-    let plain = |config: Config| Config { origins: BTreeMap::new(), ..config };
-    assert_eq!(plain(again), plain(config.clone()), "shown as\n{shown}");
+    let reloaded = load(&shown, vec![], &ProcessEnv::default());
+    let reloaded =
+        reloaded.unwrap_or_else(|error| panic!("{error}\nis said of what was shown:\n{shown}"));
+    let without_origins = |config: Config| Config { origins: BTreeMap::new(), ..config };
+    assert_eq!(without_origins(reloaded), without_origins(config.clone()), "shown as\n{shown}");
 }
 
 fn causes(error: &ConfigError) -> Vec<String> {
@@ -72,7 +72,7 @@ fn causes(error: &ConfigError) -> Vec<String> {
         ConfigError::Invalid(problems) => problems
             .iter()
             .map(|problem| match problem {
-                Problem::WrongValue { key, .. } => key.clone(),
+                Problem::InvalidValue { key, .. } => key.clone(),
                 other => format!("{:?}", std::mem::discriminant(other)),
             })
             .take(4)
@@ -83,7 +83,7 @@ fn causes(error: &ConfigError) -> Vec<String> {
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let shown = Config::default().to_toml().into_bytes();
-    let pairs = texts(|text| text.contains(" = ") || text.starts_with("ORBWEB_"));
+    let pairs = string_literals(|text| text.contains(" = ") || text.starts_with("ORBWEB_"));
     let layers = b"copies = 3\nORBWEB_COPIES=4\n--copies=5\n--join=a,b:1\nORBWEB_SECRET=c2VjcmV0";
     [vec![shown, layers.to_vec()], pairs].concat()
 }

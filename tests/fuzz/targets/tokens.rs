@@ -4,7 +4,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use orbweb::gateway::token::{LEEWAY_SECONDS, TokenVerifier, USER_BYTES_MAX};
 use ring::hmac;
 
-use super::{outcome, seeds::texts, size};
+use super::{outcome, seeds::string_literals, size_bucket};
 
 const KEY: &[u8] = b"k";
 const NOW: u64 = 1_000;
@@ -21,24 +21,27 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     assert!(is_signed(&token), "accepted without our signature");
     assert!(claims.user.len() <= USER_BYTES_MAX);
     assert!(
-        claims.lifetime.expires.is_none_or(|time| time.saturating_add(LEEWAY_SECONDS) > NOW),
+        claims.lifetime.expires_at.is_none_or(|time| time.saturating_add(LEEWAY_SECONDS) > NOW),
         "accepted after its end"
     );
     if !claims.info.is_empty() {
         assert!(is_json(&claims.info), "others would be shown what isn't JSON");
     }
-    let has =
-        (claims.user.is_empty(), claims.lifetime.expires.is_some(), claims.info.first().copied());
-    outcome((has, size(claims.channels.len())))
+    let shape = (
+        claims.user.is_empty(),
+        claims.lifetime.expires_at.is_some(),
+        claims.info.first().copied(),
+    );
+    outcome((shape, size_bucket(claims.channels.len())))
 }
 
 /// Whether this is JSON other than `null`. `Value` has no room for numbers beyond `f64` and for half characters.
 fn is_json(text: &[u8]) -> bool {
-    const NO_ROOM: [&str; 3] =
+    const UNREPRESENTABLE: [&str; 3] =
         ["number out of range", "lone leading surrogate", "unexpected end of hex"];
     match serde_json::from_slice::<serde_json::Value>(text) {
         Ok(value) => !value.is_null(),
-        Err(error) => NO_ROOM.iter().any(|reason| error.to_string().starts_with(reason)),
+        Err(error) => UNREPRESENTABLE.iter().any(|reason| error.to_string().starts_with(reason)),
     }
 }
 
@@ -65,7 +68,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         r#"{"sub":"","info":[1e999,"\ud83e"]}"#,
     ];
     let tokens = claims.map(|claims| sign(br#"{"alg":"HS256"}"#, claims.as_bytes()).into_bytes());
-    let others = texts(|text| text.starts_with("eyJ"));
+    let others = string_literals(|text| text.starts_with("eyJ"));
     claims
         .map(|claims| claims.as_bytes().to_vec())
         .into_iter()

@@ -9,9 +9,9 @@ use tungstenite::error::Error;
 use tungstenite::protocol::{Role, WebSocketConfig};
 use tungstenite::{Message, WebSocket};
 
-use super::{outcome, size};
+use super::{outcome, size_bucket};
 
-const PIECES: [usize; 8] = [1, 2, 3, 7, 64, 1_000, 4_096, usize::MAX];
+const CHUNK_SIZES: [usize; 8] = [1, 2, 3, 7, 64, 1_000, 4_096, usize::MAX];
 const RAW: u8 = 0x80;
 /// Longest header of a frame, with its mask.
 const HEADER_BYTES_MAX: usize = 14;
@@ -19,7 +19,7 @@ const HEADER_BYTES_MAX: usize = 14;
 const MASK: [u8; 4] = [0x11, 0x52, 0xa3, 0xf4];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Got {
+enum Received {
     Text(String),
     Binary(Vec<u8>),
     Ping(Vec<u8>),
@@ -28,53 +28,57 @@ enum Got {
 }
 
 pub(crate) fn run(input: &[u8]) -> u64 {
-    let Some((&how, rest)) = input.split_first() else { return 0 };
-    let frames = match how & RAW {
-        0 => Frames::described(rest),
-        _ => Frames { bytes: rest.to_vec(), strange: true },
+    let Some((&mode, rest)) = input.split_first() else { return 0 };
+    let frames = match mode & RAW {
+        0 => Frames::from_description(rest),
+        _ => Frames { bytes: rest.to_vec(), may_differ: true },
     };
     // Long inputs come in longer pieces: they take long enough.
-    let piece = PIECES[usize::from(how) % PIECES.len()].max(frames.bytes.len() / 1_024);
+    let chunk_size =
+        CHUNK_SIZES[usize::from(mode) % CHUNK_SIZES.len()].max(frames.bytes.len() / 1_024);
     // A header that isn't whole may be refused now or later: with these bytes behind it, it is whole.
-    let ended = [&frames.bytes[..], &[0; HEADER_BYTES_MAX]].concat();
+    let padded = [&frames.bytes[..], &[0; HEADER_BYTES_MAX]].concat();
     assert_eq!(
-        read(&ended, piece),
-        read(&ended, usize::MAX),
-        "in pieces of {piece} bytes, and whole"
+        read(&padded, chunk_size),
+        read(&padded, usize::MAX),
+        "in pieces of {chunk_size} bytes, and whole"
     );
-    let (got, verdict) = read(&frames.bytes, usize::MAX);
-    compare(&frames, &got, verdict);
-    let kinds: Vec<_> = got.iter().take(8).map(std::mem::discriminant).collect();
-    outcome((verdict.map_err(|error| error.to_string()), kinds, size(got.len())))
+    let (received, decision) = read(&frames.bytes, usize::MAX);
+    compare(&frames, &received, decision);
+    let kinds: Vec<_> = received.iter().take(8).map(std::mem::discriminant).collect();
+    outcome((decision.map_err(|error| error.to_string()), kinds, size_bucket(received.len())))
 }
 
-fn read(bytes: &[u8], piece: usize) -> (Vec<Got>, Result<(), WsError>) {
-    let (mut decoder, mut got, mut closed) = (Decoder::default(), Vec::new(), false);
-    for piece in bytes.chunks(piece) {
-        let fed = decoder.feed(&mut piece.to_vec(), |incoming| {
-            got.push(match incoming {
-                Incoming::Text(text) => Got::Text(text.to_owned()),
-                Incoming::Binary(bytes) => Got::Binary(bytes.to_vec()),
-                Incoming::Ping(bytes) => Got::Ping(bytes.to_vec()),
-                Incoming::Pong => Got::Pong,
-                Incoming::Close(code) => Got::Close(code),
+fn read(bytes: &[u8], chunk: usize) -> (Vec<Received>, Result<(), WsError>) {
+    let (mut decoder, mut received, mut closed) = (Decoder::default(), Vec::new(), false);
+    for chunk in bytes.chunks(chunk) {
+        let result = decoder.feed(&mut chunk.to_vec(), |incoming| {
+            received.push(match incoming {
+                Incoming::Text(text) => Received::Text(text.to_owned()),
+                Incoming::Binary(bytes) => Received::Binary(bytes.to_vec()),
+                Incoming::Ping(bytes) => Received::Ping(bytes.to_vec()),
+                Incoming::Pong => Received::Pong,
+                Incoming::Close(code) => Received::Close(code),
             });
             Flow::Continue
         });
-        closed |= matches!(got.last(), Some(Got::Close(_)));
-        if closed || fed.is_err() {
-            return (got, fed);
+        closed |= matches!(received.last(), Some(Received::Close(_)));
+        if closed || result.is_err() {
+            return (received, result);
         }
-        let held = decoder.held();
-        assert!(held <= 4 * (MESSAGE_BYTES_MAX + piece.len()) + 64, "{held} bytes are held");
+        let buffered = decoder.buffered_bytes();
+        assert!(
+            buffered <= 4 * (MESSAGE_BYTES_MAX + chunk.len()) + 64,
+            "{buffered} bytes are held"
+        );
     }
-    (got, Ok(()))
+    (received, Ok(()))
 }
 
 /// A stream that ends when all is read, and takes whatever is written.
-struct Wire(Cursor<Vec<u8>>);
+struct MockStream(Cursor<Vec<u8>>);
 
-impl Read for Wire {
+impl Read for MockStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.0.read(buffer)? {
             0 => Err(ErrorKind::WouldBlock.into()),
@@ -83,7 +87,7 @@ impl Read for Wire {
     }
 }
 
-impl Write for Wire {
+impl Write for MockStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         Ok(bytes.len())
     }
@@ -93,50 +97,63 @@ impl Write for Wire {
 }
 
 /// The messages that tungstenite reads, and the error that ended it.
-fn oracle(bytes: &[u8]) -> (Vec<Got>, Option<Error>) {
+fn oracle(bytes: &[u8]) -> (Vec<Received>, Option<Error>) {
     let config = WebSocketConfig::default()
         .max_message_size(Some(MESSAGE_BYTES_MAX))
         .max_frame_size(Some(MESSAGE_BYTES_MAX));
-    let wire = Wire(Cursor::new(bytes.to_vec()));
-    let (mut server, mut got) =
-        (WebSocket::from_raw_socket(wire, Role::Server, Some(config)), vec![]);
+    let stream = MockStream(Cursor::new(bytes.to_vec()));
+    let (mut server, mut received) =
+        (WebSocket::from_raw_socket(stream, Role::Server, Some(config)), vec![]);
     loop {
-        got.push(match server.read() {
-            Ok(Message::Text(text)) => Got::Text(text.as_str().to_owned()),
-            Ok(Message::Binary(bytes)) => Got::Binary(bytes.to_vec()),
-            Ok(Message::Ping(bytes)) => Got::Ping(bytes.to_vec()),
-            Ok(Message::Pong(_)) => Got::Pong,
+        received.push(match server.read() {
+            Ok(Message::Text(text)) => Received::Text(text.as_str().to_owned()),
+            Ok(Message::Binary(bytes)) => Received::Binary(bytes.to_vec()),
+            Ok(Message::Ping(bytes)) => Received::Ping(bytes.to_vec()),
+            Ok(Message::Pong(_)) => Received::Pong,
             Ok(Message::Close(close)) => {
-                got.push(Got::Close(close.map_or(1005, |close| close.code.into())));
-                return (got, None);
+                received.push(Received::Close(close.map_or(1005, |close| close.code.into())));
+                return (received, None);
             }
             Ok(Message::Frame(frame)) => panic!("a frame alone: {frame}"),
-            Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => return (got, None),
-            Err(error) => return (got, Some(error)),
+            Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => {
+                return (received, None);
+            }
+            Err(error) => return (received, Some(error)),
         });
     }
 }
 
-fn compare(frames: &Frames, got: &[Got], verdict: Result<(), WsError>) {
-    let (mut wanted, error) = oracle(&frames.bytes);
+fn compare(frames: &Frames, received: &[Received], decision: Result<(), WsError>) {
+    let (mut expected, error) = oracle(&frames.bytes);
     // Tungstenite answers a close code that mustn't be sent by this one. We refuse such a code, but accept
     // 1014, which has been registered since.
-    let odd_close = wanted.last() == Some(&Got::Close(1002)) && got.last() != wanted.last();
-    if odd_close {
-        wanted.pop();
-        assert!(verdict.is_err() || got.last() == Some(&Got::Close(1014)), "{got:?}");
+    let invalid_close_code =
+        expected.last() == Some(&Received::Close(1002)) && received.last() != expected.last();
+    if invalid_close_code {
+        expected.pop();
+        assert!(
+            decision.is_err() || received.last() == Some(&Received::Close(1014)),
+            "{received:?}"
+        );
     }
-    let common = got.len().min(wanted.len());
-    assert_eq!(got[..common], wanted[..common], "other messages than tungstenite's");
+    let common = received.len().min(expected.len());
+    assert_eq!(received[..common], expected[..common], "other messages than tungstenite's");
     match error {
         // Tungstenite checks a text before all of its fragments are here.
         Some(Error::Utf8(_)) => {
-            let mut more = got[common..].iter();
-            assert!(more.all(|got| matches!(got, Got::Ping(_) | Got::Pong | Got::Close(_))));
+            let mut more = received[common..].iter();
+            assert!(more.all(|received| matches!(
+                received,
+                Received::Ping(_) | Received::Pong | Received::Close(_)
+            )));
         }
-        Some(error) => assert!(verdict.is_err(), "tungstenite refuses: {error}"),
-        None if frames.strange || odd_close => {}
-        None => assert_eq!((verdict, got.len()), (Ok(()), wanted.len()), "tungstenite reads all"),
+        Some(error) => assert!(decision.is_err(), "tungstenite refuses: {error}"),
+        None if frames.may_differ || invalid_close_code => {}
+        None => assert_eq!(
+            (decision, received.len()),
+            (Ok(()), expected.len()),
+            "tungstenite reads all"
+        ),
     }
 }
 
@@ -144,12 +161,12 @@ fn compare(frames: &Frames, got: &[Got], verdict: Result<(), WsError>) {
 struct Frames {
     bytes: Vec<u8>,
     /// Whether there may be something that tungstenite accepts and we don't.
-    strange: bool,
+    may_differ: bool,
 }
 
 impl Frames {
-    fn described(mut rest: &[u8]) -> Self {
-        let (mut frames, mut count) = (Self { bytes: vec![], strange: false }, 0);
+    fn from_description(mut rest: &[u8]) -> Self {
+        let (mut frames, mut count) = (Self { bytes: vec![], may_differ: false }, 0);
         while let [first, size, after @ ..] = rest
             && frames.bytes.len() < 4 * MESSAGE_BYTES_MAX
         {
@@ -157,7 +174,7 @@ impl Frames {
             count += 1;
         }
         // We don't accept so many fragments.
-        frames.strange |= count > 256;
+        frames.may_differ |= count > 256;
         frames
     }
 
@@ -178,7 +195,7 @@ impl Frames {
                 (payload.to_vec(), rest, if payload.len() > 125 { 2 } else { 0 })
             }
         };
-        self.strange |= matches!(size, 0xf5 | 0xf6);
+        self.may_differ |= matches!(size, 0xf5 | 0xf6);
         self.bytes.push(first);
         let length = payload.len() as u64;
         match width {
@@ -212,7 +229,10 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         b"\x81\xff\x00\x00\x00\x00\x00\x01\x00\x01",
         b"\x81\x85\x01\x02\x03\x04igohn",
     ];
-    let of = |first: u8, rest: &[u8]| [&[first], rest].concat();
-    let described = described.iter().enumerate().map(|(at, frames)| of(at as u8 % 8, frames));
-    described.chain(raw.iter().enumerate().map(|(at, bytes)| of(RAW | at as u8, bytes))).collect()
+    let with_mode = |first: u8, rest: &[u8]| [&[first], rest].concat();
+    let described =
+        described.iter().enumerate().map(|(at, frames)| with_mode(at as u8 % 8, frames));
+    described
+        .chain(raw.iter().enumerate().map(|(at, bytes)| with_mode(RAW | at as u8, bytes)))
+        .collect()
 }

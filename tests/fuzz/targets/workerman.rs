@@ -1,14 +1,17 @@
 //! Frames of Workerman's Channel and GlobalData, and the PHP values in them.
-use orbweb::workerman::exercise;
+use orbweb::workerman::fuzz_decode;
 
-use super::{outcome, size};
+use super::{outcome, size_bucket};
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     // As it is, the length in front is seldom right.
     let framed = [&(input.len() as u32 + 4).to_be_bytes()[..], input].concat();
-    let values = [exercise(input), exercise(&framed)].concat();
-    let links = |value: &[u8]| value.windows(3).filter(|it| matches!(*it, b";r:" | b";R:")).count();
-    let kinds = values.iter().map(|value| (value[0], size(value.len()), size(links(value))));
+    let values = [fuzz_decode(input), fuzz_decode(&framed)].concat();
+    let references =
+        |value: &[u8]| value.windows(3).filter(|it| matches!(*it, b";r:" | b";R:")).count();
+    let kinds = values
+        .iter()
+        .map(|value| (value[0], size_bucket(value.len()), size_bucket(references(value))));
     outcome(kinds.collect::<Vec<_>>())
 }
 
@@ -21,11 +24,12 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         r#"a:3:{i:0;O:1:"A":1:{s:1:"x";b:1;}i:1;r:5;s:1:"k";R:6;}"#,
         r#"C:1:"A":30:{a:2:{i:0;O:1:"B":0:{}i:1;r:6;}}"#,
     ];
-    let heads = [
+    let prefixes = [
         r#"a:3:{s:3:"cmd";s:3:"set";s:3:"key";i:1;s:5:"value";"#,
         r#"a:3:{s:3:"cmd";s:9:"increment";s:3:"key";s:1:"n";s:4:"step";"#,
         r#"a:2:{s:8:"channels";a:1:{i:0;s:1:"a";}s:4:"data";"#,
     ];
-    let bodies = heads.iter().flat_map(|head| values.map(|value| format!("{head}{value}}}")));
+    let bodies =
+        prefixes.iter().flat_map(|prefix| values.map(|value| format!("{prefix}{value}}}")));
     bodies.map(String::into_bytes).collect()
 }

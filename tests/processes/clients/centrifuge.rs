@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 use serde_json::{Value, json};
 
-use super::Messages as _;
+use super::MessageSource as _;
 use super::websocket::WebSocket;
 use crate::harness::TOKEN_SECRET;
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 use ureq::http::Response;
 use ureq::{Agent, Body, BodyReader};
 
-use super::{Messages, READ_TIMEOUT};
+use super::{MessageSource, READ_TIMEOUT};
 use crate::harness::API_KEY;
 
 pub(crate) fn get(address: SocketAddr, path: &str) -> Result<Body> {
@@ -46,7 +46,7 @@ impl From<Body> for Stream {
     }
 }
 
-impl Messages for Stream {
+impl MessageSource for Stream {
     fn receive(&mut self) -> Result<Value> {
         loop {
             let line = self.0.next().context("the response has ended")??;

@@ -21,7 +21,7 @@ fn connect(address: SocketAddr) -> std::io::Result<TcpStream> {
 }
 
 /// A connection that receives JSON messages.
-pub(crate) trait Messages {
+pub(crate) trait MessageSource {
     fn receive(&mut self) -> anyhow::Result<serde_json::Value>;
 
     /// Skips messages until one has a value at this JSON pointer, and returns that value.

@@ -8,7 +8,7 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use super::websocket::WebSocket;
-use super::{Messages as _, http};
+use super::{MessageSource as _, http};
 
 /// The app to which these clients belong.
 pub(crate) const SETTINGS: &str = r#"
@@ -16,19 +16,21 @@ pusher.apps = [{ id = "1", key = "key", secret = "secret-of-the-pusher-app", nam
 "#;
 const SECRET: &[u8] = b"secret-of-the-pusher-app";
 
-pub(crate) struct Page(WebSocket);
+pub(crate) struct Subscriber(WebSocket);
 
-impl Page {
+impl Subscriber {
     pub(crate) fn subscribe(address: SocketAddr, channel: &str) -> Result<Self> {
-        let mut page = Self(WebSocket::connect(address, "/app/key?protocol=7")?);
-        page.event("pusher:connection_established")?;
-        page.0.send(&json!({ "event": "pusher:subscribe", "data": { "channel": channel } }))?;
-        page.event("pusher_internal:subscription_succeeded")?;
-        Ok(page)
+        let mut subscriber = Self(WebSocket::connect(address, "/app/key?protocol=7")?);
+        subscriber.wait_for_event("pusher:connection_established")?;
+        subscriber
+            .0
+            .send(&json!({ "event": "pusher:subscribe", "data": { "channel": channel } }))?;
+        subscriber.wait_for_event("pusher_internal:subscription_succeeded")?;
+        Ok(subscriber)
     }
 
     /// Waits for an event, and returns its data, which is JSON in a string.
-    pub(crate) fn event(&mut self, name: &str) -> Result<Value> {
+    pub(crate) fn wait_for_event(&mut self, name: &str) -> Result<Value> {
         loop {
             let message = self.0.receive()?;
             if message["event"] == name {

@@ -26,8 +26,8 @@ impl Redis<UnixStream> {
 
 impl<S: Read + Write> Redis<S> {
     pub(crate) fn call(&mut self, command: &[&str]) -> Result<Vec<String>> {
-        let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-        let request = format!("*{}\r\n{}", command.len(), words.collect::<String>());
+        let args = command.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
+        let request = format!("*{}\r\n{}", command.len(), args.collect::<String>());
         self.0.get_mut().write_all(request.as_bytes())?;
         self.receive()
     }

@@ -6,7 +6,7 @@ use anyhow::{Result, anyhow, bail};
 use serde_json::Value;
 use tungstenite::Message;
 
-use super::Messages;
+use super::MessageSource;
 
 pub(crate) struct WebSocket {
     socket: tungstenite::WebSocket<TcpStream>,
@@ -26,7 +26,7 @@ impl WebSocket {
     }
 }
 
-impl Messages for WebSocket {
+impl MessageSource for WebSocket {
     fn receive(&mut self) -> Result<Value> {
         loop {
             if let Some(message) = self.unread.pop_front() {

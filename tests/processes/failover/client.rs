@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::clients::Messages as _;
+use crate::clients::MessageSource as _;
 use crate::clients::centrifuge::{self, login};
 use crate::clients::websocket::WebSocket;
 use crate::harness::eventually;

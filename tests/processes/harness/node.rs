@@ -45,7 +45,7 @@ pub(crate) struct Node {
 pub(crate) fn cluster<const N: usize>(settings: &str) -> Result<[Node; N]> {
     let settings = format!("{MESH}{settings}");
     let mut nodes = vec![Node::spawn("--name n1", &settings)?];
-    let seed = nodes[0].logged("mesh.listening", "bound")?;
+    let seed = nodes[0].logged_address("mesh.listening", "bound")?;
     for number in 2..=N {
         nodes.push(Node::spawn(&format!("--name n{number} --join {seed}"), &settings)?);
     }
@@ -70,9 +70,9 @@ impl Node {
         // With `--stop-with-stdin`, the node also ends if the test process is killed.
         let serve = "serve --config orbweb.toml --listen 127.0.0.1:0 --stop-with-stdin";
         let process = Process::spawn(&format!("{serve} {flags}"), &Self::config(settings))?;
-        let address = logged(&process, "node.listening", "clients")?;
+        let address = logged_address(&process, "node.listening", "clients")?;
         let admin = match settings.contains("admin_listen") {
-            true => logged(&process, "admin.listening", "address")?,
+            true => logged_address(&process, "admin.listening", "address")?,
             false => address,
         };
         Ok(Self { process, address, admin })
@@ -84,25 +84,25 @@ impl Node {
     }
 
     /// The address in a field of a log event.
-    pub(crate) fn logged(&self, event: &str, field: &str) -> Result<SocketAddr> {
-        logged(&self.process, event, field)
+    pub(crate) fn logged_address(&self, event: &str, field: &str) -> Result<SocketAddr> {
+        logged_address(&self.process, event, field)
     }
 
     /// The address for `redis`, `channel` or `global_data`.
     pub(crate) fn port(&self, protocol: &str) -> Result<SocketAddr> {
-        self.logged(&format!("port.listening protocol={protocol}"), "address")
+        self.logged_address(&format!("port.listening protocol={protocol}"), "address")
     }
 
     /// Sends SIGTERM. Fails unless the node ran until now and exits with 0.
     pub(crate) fn stop(self) -> Result<()> {
-        let status = self.process.end_with(Signal::TERM)?;
+        let status = self.process.stop_with(Signal::TERM)?;
         ensure!(status.success(), "after SIGTERM, the node ended with {status}");
         Ok(())
     }
 }
 
-fn logged(process: &Process, event: &str, field: &str) -> Result<SocketAddr> {
-    let line = process.line_with(event)?;
-    let value = line.split(' ').find_map(|word| word.strip_prefix(field)?.strip_prefix('='));
+fn logged_address(process: &Process, event: &str, field: &str) -> Result<SocketAddr> {
+    let line = process.wait_for_line(event)?;
+    let value = line.split(' ').find_map(|pair| pair.strip_prefix(field)?.strip_prefix('='));
     Ok(value.with_context(|| format!("no `{field}` in {line:?}"))?.parse()?)
 }

@@ -46,7 +46,7 @@ impl Process {
     }
 
     /// Waits for the first line that contains `text`.
-    pub(crate) fn line_with(&self, text: &str) -> Result<String> {
+    pub(crate) fn wait_for_line(&self, text: &str) -> Result<String> {
         let find = || {
             let output = self.output()?;
             let line = output.lines().find(|line| line.contains(text));
@@ -63,7 +63,7 @@ impl Process {
     }
 
     /// Sends a signal, and waits for the process to end.
-    pub(crate) fn end_with(&self, signal: Signal) -> Result<ExitStatus> {
+    pub(crate) fn stop_with(&self, signal: Signal) -> Result<ExitStatus> {
         // The id of a process that was waited for may belong to another one.
         self.ensure_running()?;
         kill_process(Pid::from_child(&self.child.borrow()), signal)?;
@@ -79,7 +79,7 @@ impl Drop for Process {
     #[expect(clippy::print_stderr, reason = "the test runner shows it only for a failed test")]
     fn drop(&mut self) {
         let child = self.child.get_mut();
-        let _ended = child.kill().and_then(|()| child.wait());
+        let _status = child.kill().and_then(|()| child.wait());
         eprintln!("--- orbweb {}\n{}", self.command_line, self.output().unwrap_or_default());
     }
 }

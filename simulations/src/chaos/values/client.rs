@@ -9,64 +9,64 @@ use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::observer::Observer;
-use super::record::Record;
+use super::observer::FaultObserver;
+use super::recorder::Recorder;
 use super::{commands, now_us};
 use crate::chaos::redis::RedisClient;
 use crate::checkers::linearizable::{Completion, Operation};
-use crate::cluster::setup::name;
+use crate::cluster::setup::node_name;
 
 /// The longest pause between two operations. All clients together are about as much load as the publishers.
-const PAUSE_MS_MAX: u64 = 600;
+const DELAY_MS_MAX: u64 = 600;
 /// Longer than the 4.5 s after which a node itself calls an outcome unknown.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long the connection and the login may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node may fail to answer a read after all nodes have agreed.
-const LAST_READ_TIMEOUT: Duration = Duration::from_secs(10);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before such a read is repeated.
-const LAST_READ_BACKOFF: Duration = Duration::from_millis(200);
+const FINAL_READ_BACKOFF: Duration = Duration::from_millis(200);
 
 /// See the module.
 pub(super) struct ValueClient {
     node: usize,
     connection: Option<RedisClient>,
-    record: Rc<RefCell<Record>>,
-    observer: Rc<RefCell<Observer>>,
+    recorder: Rc<RefCell<Recorder>>,
+    observer: Rc<RefCell<FaultObserver>>,
 }
 
 impl ValueClient {
     pub(super) fn new(
         node: usize,
-        record: Rc<RefCell<Record>>,
-        observer: Rc<RefCell<Observer>>,
+        recorder: Rc<RefCell<Recorder>>,
+        observer: Rc<RefCell<FaultObserver>>,
     ) -> Self {
-        Self { node, connection: None, record, observer }
+        Self { node, connection: None, recorder, observer }
     }
 
     /// Runs the workload of a lane until it is stopped.
     pub(super) async fn run(
         mut self,
-        lane: usize,
-        mut random: StdRng,
+        series: usize,
+        mut rng: StdRng,
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         loop {
-            let pause = Duration::from_millis(random.random_range(0..=PAUSE_MS_MAX));
-            if stop.run_until_cancelled(sleep(pause)).await.is_none() {
+            let delay = Duration::from_millis(rng.random_range(0..=DELAY_MS_MAX));
+            if stop.run_until_cancelled(sleep(delay)).await.is_none() {
                 return Ok(());
             }
             let Ok(connection) = self.connect().await else { continue };
-            let (history, workload) = self.record.borrow_mut().current(lane);
-            self.invoke(connection, history, workload.draw(&mut random)).await?;
+            let (history, workload) = self.recorder.borrow_mut().current(series);
+            self.invoke(connection, history, workload.generate(&mut rng)).await?;
         }
     }
 
     /// Reads the keys of each history of the round. Fails if the node doesn't answer.
     pub(super) async fn read_all(mut self) -> anyhow::Result<()> {
-        let (histories, node) = (self.record.borrow().histories(), name(self.node));
+        let (histories, node) = (self.recorder.borrow().histories(), node_name(self.node));
         for (history, workload) in histories {
-            let deadline = Instant::now() + LAST_READ_TIMEOUT;
+            let deadline = Instant::now() + FINAL_READ_TIMEOUT;
             loop {
                 let connection = self.connect().await;
                 let connection = connection.with_context(|| format!("the Redis port of {node}"))?;
@@ -75,9 +75,9 @@ impl ValueClient {
                 }
                 ensure!(
                     Instant::now() < deadline,
-                    "I8: all agree, but {node} answers no read of {{h{history}}} for {LAST_READ_TIMEOUT:?}"
+                    "I8: all agree, but {node} answers no read of {{h{history}}} for {FINAL_READ_TIMEOUT:?}"
                 );
-                sleep(LAST_READ_BACKOFF).await;
+                sleep(FINAL_READ_BACKOFF).await;
             }
         }
         Ok(())
@@ -99,20 +99,21 @@ impl ValueClient {
         operation: Operation,
     ) -> anyhow::Result<bool> {
         let commands = commands::encode(history, &operation);
-        let call = self.record.borrow_mut().invoke(history, self.node, now_us(), operation.clone());
+        let call =
+            self.recorder.borrow_mut().invoke(history, self.node, now_us(), operation.clone());
         let completion = match timeout(REPLY_TIMEOUT, connection.call(&commands)).await {
             Ok(Ok(replies)) => {
                 self.connection = Some(connection);
                 commands::decode(&operation, &replies, now_us())
-                    .with_context(|| format!("{commands:?} at {}", name(self.node)))?
+                    .with_context(|| format!("{commands:?} at {}", node_name(self.node)))?
             }
             Ok(Err(_)) | Err(_) => Completion::Unknown,
         };
         let is_acknowledged = matches!(completion, Completion::Ok(..));
         if is_acknowledged {
-            self.observer.borrow_mut().observe_answer(self.node);
+            self.observer.borrow_mut().observe_ack(self.node);
         }
-        self.record.borrow_mut().complete(history, call, completion);
+        self.recorder.borrow_mut().complete(history, call, completion);
         Ok(is_acknowledged)
     }
 }

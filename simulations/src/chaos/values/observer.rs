@@ -6,39 +6,39 @@ use std::collections::BTreeSet;
 
 use orbweb::config::Partition;
 
-use crate::chaos::fault::BEARABLE_LOSS;
+use crate::chaos::fault::TOLERATED_LOSS_PERCENT;
 use crate::checkers::linearizable::ValueHistory;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::setup::Setup;
 
 /// See the module. Times are those of the histories.
 #[derive(Debug)]
-pub(in crate::chaos) struct Observer {
+pub(in crate::chaos) struct FaultObserver {
     nodes: usize,
     copies: usize,
     partition: Partition,
-    round: Observed,
+    round: RoundState,
 }
 
 #[derive(Default, Debug)]
-struct Observed {
+struct RoundState {
     first_fault_at: Option<u64>,
     killed: BTreeSet<usize>,
-    stopped: BTreeSet<usize>,
+    paused: BTreeSet<usize>,
     /// Links from one node to another that were cut.
-    cuts: BTreeSet<(usize, usize)>,
+    blocked: BTreeSet<(usize, usize)>,
     /// Whether so many packets were lost that any link may have failed.
     is_lossy: bool,
     /// The times when all replicas of a slot may have lost their memory.
-    losses: Vec<u64>,
+    data_loss_times: Vec<u64>,
     /// From this time on, values needn't be linearizable: a second part may have served, or one without a replica.
-    weak_since: Option<u64>,
+    unchecked_since: Option<u64>,
 }
 
-impl Observer {
+impl FaultObserver {
     pub(super) fn new(setup: &Setup) -> Self {
         let (nodes, copies) = (setup.nodes, usize::from(setup.copies));
-        Self { nodes, copies, partition: setup.partition, round: Observed::default() }
+        Self { nodes, copies, partition: setup.partition, round: RoundState::default() }
     }
 
     /// Notes that a node is about to be killed. Nodes have no disks.
@@ -46,56 +46,60 @@ impl Observer {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.killed.insert(node);
         if self.round.killed.len() >= self.copies {
-            self.round.losses.push(now_us);
+            self.round.data_loss_times.push(now_us);
         }
     }
 
     /// Notes that a node is about to be stopped.
-    pub(in crate::chaos) fn observe_stop(&mut self, node: usize, now_us: u64) {
+    pub(in crate::chaos) fn observe_pause(&mut self, node: usize, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
-        self.round.stopped.insert(node);
+        self.round.paused.insert(node);
     }
 
     /// Notes the conditions that the network is about to have.
     pub(in crate::chaos) fn observe_network(&mut self, conditions: &Conditions, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
-        self.round.cuts.extend(&conditions.cuts);
-        self.round.is_lossy |= u64::from(conditions.weather.loss) > 100 * BEARABLE_LOSS;
+        self.round.blocked.extend(&conditions.blocked);
+        self.round.is_lossy |= u64::from(conditions.quality.loss) > 100 * TOLERATED_LOSS_PERCENT;
     }
 
     /// Notes that a node has acknowledged an operation.
-    pub(super) fn observe_answer(&mut self, node: usize) {
+    pub(super) fn observe_ack(&mut self, node: usize) {
         if self.partition == Partition::Serve && self.may_fork(node) {
-            self.round.weak_since = self.round.first_fault_at;
+            self.round.unchecked_since = self.round.first_fault_at;
         }
     }
 
     /// The part of a history that must be linearizable, with the losses that it may show.
-    pub(super) fn demanded(&self, history: &ValueHistory) -> ValueHistory {
-        let mut history = history.before(self.round.weak_since.unwrap_or(u64::MAX));
-        let began = history.calls().first().map_or(u64::MAX, |call| call.invoked);
-        self.round.losses.iter().filter(|at| **at >= began).for_each(|at| history.lose_all(*at));
+    pub(super) fn linearizable_prefix(&self, history: &ValueHistory) -> ValueHistory {
+        let mut history = history.before(self.round.unchecked_since.unwrap_or(u64::MAX));
+        let started_at = history.calls().first().map_or(u64::MAX, |call| call.invoked);
+        self.round
+            .data_loss_times
+            .iter()
+            .filter(|at| **at >= started_at)
+            .for_each(|at| history.lose_all(*at));
         history
     }
 
     /// Begins a new round. All nodes must agree, and have all copies.
-    pub(super) fn forget_faults(&mut self) {
-        self.round = Observed::default();
+    pub(super) fn reset(&mut self) {
+        self.round = RoundState::default();
     }
 
     /// Whether a node's part is large enough to serve, and lacks so many nodes that they may be a second part, or all
     /// replicas of a slot. A smaller part commits nothing, so its answers must be linearizable.
     fn may_fork(&self, node: usize) -> bool {
-        let part = (0..self.nodes).filter(|other| self.reaches(node, *other)).count();
+        let side_size = (0..self.nodes).filter(|other| self.reaches(node, *other)).count();
         let running = self.nodes - self.round.killed.len();
-        let may_serve = part >= self.copies || 2 * part >= running;
-        self.round.is_lossy || may_serve && self.nodes - part >= self.copies
+        let may_serve = side_size >= self.copies || 2 * side_size >= running;
+        self.round.is_lossy || may_serve && self.nodes - side_size >= self.copies
     }
 
     fn reaches(&self, node: usize, other: usize) -> bool {
-        let Observed { killed, stopped, cuts, .. } = &self.round;
-        let is_cut = cuts.contains(&(node, other)) || cuts.contains(&(other, node));
-        let is_stopped = stopped.contains(&node) || stopped.contains(&other);
-        node == other || !(is_cut || is_stopped || killed.contains(&other))
+        let RoundState { killed, paused, blocked, .. } = &self.round;
+        let is_blocked = blocked.contains(&(node, other)) || blocked.contains(&(other, node));
+        let is_paused = paused.contains(&node) || paused.contains(&other);
+        node == other || !(is_blocked || is_paused || killed.contains(&other))
     }
 }

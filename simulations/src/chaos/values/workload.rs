@@ -8,7 +8,7 @@ use crate::checkers::linearizable::Operation;
 /// The keys of [`Workload::Accounts`].
 const ACCOUNTS: usize = 3;
 /// The share of reads among the operations.
-const READS: f64 = 0.4;
+const READ_PROBABILITY: f64 = 0.4;
 /// Amounts are drawn up to this number, so that one write can hardly pass for another.
 const AMOUNT_MAX: i64 = 1_000_000;
 
@@ -26,18 +26,18 @@ pub(super) enum Workload {
 impl Workload {
     pub(super) const ALL: [Self; 3] = [Self::Counter, Self::Lock, Self::Accounts];
 
-    pub(super) fn draw(self, random: &mut StdRng) -> Operation {
-        if random.random_bool(READS) {
+    pub(super) fn generate(self, rng: &mut StdRng) -> Operation {
+        if rng.random_bool(READ_PROBABILITY) {
             return self.read();
         }
-        let amount = random.random_range(1..=AMOUNT_MAX);
+        let amount = rng.random_range(1..=AMOUNT_MAX);
         match self {
             Self::Counter => Operation::Add(0, amount),
-            Self::Lock if random.random_bool(0.5) => Operation::SetIfAbsent(0, amount),
+            Self::Lock if rng.random_bool(0.5) => Operation::SetIfAbsent(0, amount),
             Self::Lock => Operation::Delete(0),
             Self::Accounts => {
-                let from = random.random_range(0..ACCOUNTS);
-                let to = (from + random.random_range(1..ACCOUNTS)) % ACCOUNTS;
+                let from = rng.random_range(0..ACCOUNTS);
+                let to = (from + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
                 Operation::Transfer { from, to, amount }
             }
         }

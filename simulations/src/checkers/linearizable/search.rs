@@ -13,7 +13,7 @@ const STATES_MAX: usize = 2_000_000;
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Prefix {
     /// All completed calls before this one are in it.
-    first_open: usize,
+    first_pending: usize,
     /// The later completed calls that are in it, sorted.
     ahead: Vec<usize>,
     /// How many of each group of unknown calls are in it.
@@ -33,13 +33,13 @@ struct Search<'a> {
 pub(super) fn linearize(calls: &[Call]) -> anyhow::Result<()> {
     let search = Search::new(calls);
     let unknown_used = vec![0; search.unknown.len()];
-    let empty = Prefix { first_open: 0, ahead: Vec::new(), unknown_used, values: Values::new() };
+    let empty = Prefix { first_pending: 0, ahead: Vec::new(), unknown_used, values: Values::new() };
     let mut longest = empty.clone();
     let mut visited = HashSet::new();
     // Most unknown operations never ran, so prefixes with fewer of them come first.
     let mut queue = VecDeque::from([empty]);
     while let Some(prefix) = queue.pop_front() {
-        if prefix.first_open == search.completed.len() {
+        if prefix.first_pending == search.completed.len() {
             return Ok(());
         }
         if !visited.insert(prefix.clone()) {
@@ -49,11 +49,14 @@ pub(super) fn linearize(calls: &[Call]) -> anyhow::Result<()> {
             longest = prefix.clone();
         }
         if visited.len() > STATES_MAX {
-            bail!("I18: {STATES_MAX} states don't explain that {}", search.obstacle(&longest));
+            bail!(
+                "I18: {STATES_MAX} states don't explain that {}",
+                search.describe_conflict(&longest)
+            );
         }
         search.extend(&prefix, &mut queue);
     }
-    bail!("I18: not linearizable: {}", search.obstacle(&longest))
+    bail!("I18: not linearizable: {}", search.describe_conflict(&longest))
 }
 
 impl<'a> Search<'a> {
@@ -79,13 +82,13 @@ impl<'a> Search<'a> {
     /// The completed calls that may come next, and the earliest of their responses. No later invocation may come next.
     fn candidates(&self, prefix: &Prefix) -> (Vec<usize>, u64) {
         let (mut candidates, mut deadline) = (Vec::new(), u64::MAX);
-        for (number, call) in self.completed.iter().enumerate().skip(prefix.first_open) {
+        for (index, call) in self.completed.iter().enumerate().skip(prefix.first_pending) {
             if call.invoked > deadline {
                 break;
             }
-            if !prefix.ahead.contains(&number) {
-                deadline = deadline.min(returned(call));
-                candidates.push(number);
+            if !prefix.ahead.contains(&index) {
+                deadline = deadline.min(returned_at(call));
+                candidates.push(index);
             }
         }
         (candidates, deadline)
@@ -94,13 +97,13 @@ impl<'a> Search<'a> {
     /// Queues the prefixes that have one more call.
     fn extend(&self, prefix: &Prefix, queue: &mut VecDeque<Prefix>) {
         let (candidates, deadline) = self.candidates(prefix);
-        for number in candidates.into_iter().rev() {
-            let (call, mut values) = (self.completed[number], prefix.values.clone());
-            let response = call.operation.run(&mut values);
+        for index in candidates.into_iter().rev() {
+            let (call, mut values) = (self.completed[index], prefix.values.clone());
+            let response = call.operation.apply(&mut values);
             if call.response().is_none_or(|(_, recorded)| *recorded != response) {
                 continue;
             }
-            queue.push_front(prefix.with(number, values));
+            queue.push_front(prefix.with(index, values));
             // A call that changes nothing is in no other call's way, so no other choice can be better.
             if matches!(call.operation, Operation::Read(_)) || response == Response::Changed(false)
             {
@@ -111,7 +114,7 @@ impl<'a> Search<'a> {
             let next = calls.get(prefix.unknown_used[group]);
             let Some(call) = next.filter(|call| call.invoked <= deadline) else { continue };
             let mut longer = prefix.clone();
-            call.operation.run(&mut longer.values);
+            call.operation.apply(&mut longer.values);
             longer.unknown_used[group] += 1;
             if longer.values != prefix.values {
                 queue.push_back(longer);
@@ -120,30 +123,30 @@ impl<'a> Search<'a> {
     }
 
     /// Describes the response that a prefix can't get past.
-    fn obstacle(&self, prefix: &Prefix) -> String {
-        let calls = self.candidates(prefix).0.into_iter().map(|number| self.completed[number]);
-        let call = calls.min_by_key(|call| returned(call)).map(Call::to_string);
+    fn describe_conflict(&self, prefix: &Prefix) -> String {
+        let calls = self.candidates(prefix).0.into_iter().map(|index| self.completed[index]);
+        let call = calls.min_by_key(|call| returned_at(call)).map(Call::to_string);
         format!("{}, after the values were {:?}", call.unwrap_or_default(), prefix.values)
     }
 }
 
 impl Prefix {
     fn len(&self) -> usize {
-        self.first_open + self.ahead.len()
+        self.first_pending + self.ahead.len()
     }
 
     /// This prefix and one more completed call, which leaves these values.
-    fn with(&self, number: usize, values: Values) -> Self {
-        let (mut first_open, mut ahead) = (self.first_open, self.ahead.clone());
-        ahead.insert(ahead.partition_point(|other| *other < number), number);
-        while ahead.first() == Some(&first_open) {
+    fn with(&self, index: usize, values: Values) -> Self {
+        let (mut first_pending, mut ahead) = (self.first_pending, self.ahead.clone());
+        ahead.insert(ahead.partition_point(|other| *other < index), index);
+        while ahead.first() == Some(&first_pending) {
             ahead.remove(0);
-            first_open += 1;
+            first_pending += 1;
         }
-        Self { first_open, ahead, unknown_used: self.unknown_used.clone(), values }
+        Self { first_pending, ahead, unknown_used: self.unknown_used.clone(), values }
     }
 }
 
-fn returned(call: &Call) -> u64 {
+fn returned_at(call: &Call) -> u64 {
     call.response().map_or(u64::MAX, |(returned, _)| returned)
 }

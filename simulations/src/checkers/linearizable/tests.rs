@@ -106,7 +106,7 @@ fn a_refused_operation_has_no_effect() {
 }
 
 #[test]
-fn lost_values_begin_anew_once_and_all_together() {
+fn values_are_lost_once_and_all_together() {
     let lost = || {
         let mut history = at_100().changes(2..3, Set(1, 7));
         history.lose_all(4);
@@ -118,9 +118,9 @@ fn lost_values_begin_anew_once_and_all_together() {
 }
 
 #[test]
-fn an_earlier_part_of_a_history_can_be_checked() {
-    let spoiled = at_100().adds(2..9, 1, 55).reads(3..4, &[Some(101)]);
-    assert!(spoiled.before(9).passes() && !spoiled.before(10).passes());
+fn a_prefix_of_a_history_can_be_checked() {
+    let invalid = at_100().adds(2..9, 1, 55).reads(3..4, &[Some(101)]);
+    assert!(invalid.before(9).passes() && !invalid.before(10).passes());
 }
 
 #[test]

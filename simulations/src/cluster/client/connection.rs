@@ -11,21 +11,21 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::replies::{Connected, Payload, Publication, Push, Reply, Subscribed};
-use super::{Client, Doing, Sdk};
-use crate::cluster::doors::Doors;
-use crate::cluster::history::{Kept, Seen};
-use crate::cluster::wire::{Frame, Wire};
+use super::{Activity, Client, Sdk};
+use crate::cluster::endpoints::Endpoints;
+use crate::cluster::history::{AttributeState, Observation};
+use crate::cluster::websocket::{Frame, WebSocketClient};
 
 /// How long SDKs wait for a reply.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait before a subscription is tried again that was refused for now.
-const RESUBSCRIBE_AFTER: Duration = Duration::from_millis(500);
+const RESUBSCRIBE_DELAY: Duration = Duration::from_millis(500);
 
 /// The share of a client's changes that set its attribute, if it keeps one.
-const SETS: f64 = 0.2;
+const SET_PROBABILITY: f64 = 0.2;
 
 /// The purpose of a command that waits for its answer.
-enum Asked {
+enum PendingCommand {
     Connect,
     Subscribe(Channel),
     Publish(u64),
@@ -34,99 +34,103 @@ enum Asked {
     Get,
 }
 
-pub(super) struct Connection<'a, D: Doors> {
+pub(super) struct Connection<'a, D: Endpoints> {
     client: &'a mut Client<D>,
-    wire: Wire<D::Socket>,
+    websocket: WebSocketClient<D::Socket>,
     /// The node at the other end.
     node: usize,
     number: u32,
-    commands: u32,
-    open: BTreeMap<u32, (Instant, Asked)>,
+    last_command_id: u32,
+    pending: BTreeMap<u32, (Instant, PendingCommand)>,
     subscribed: Vec<Channel>,
     /// Channels to subscribe to again, and when.
     resubscribe: Vec<(Instant, Channel)>,
     publish_at: Instant,
     /// The number of the last request to ask for presence.
-    asked: u64,
+    last_query_round: u64,
 }
 
 /// Why a connection ends.
-type Ended = String;
+type CloseReason = String;
 
-impl<'a, D: Doors> Connection<'a, D> {
+impl<'a, D: Endpoints> Connection<'a, D> {
     pub(super) fn new(
         client: &'a mut Client<D>,
-        wire: Wire<D::Socket>,
+        websocket: WebSocketClient<D::Socket>,
         (node, number): (usize, u32),
     ) -> Self {
-        let (open, publish_at) = (BTreeMap::new(), Instant::now());
+        let (pending, publish_at) = (BTreeMap::new(), Instant::now());
         let (subscribed, resubscribe) = (Vec::new(), Vec::new());
         Self {
             client,
-            wire,
+            websocket,
             node,
             number,
-            commands: 0,
-            open,
+            last_command_id: 0,
+            pending,
             subscribed,
             resubscribe,
             publish_at,
-            asked: 0,
+            last_query_round: 0,
         }
     }
 
-    pub(super) async fn run(mut self, cut: CancellationToken) -> Ended {
+    pub(super) async fn run(mut self, severed: CancellationToken) -> CloseReason {
         let name = if self.client.sdk == Sdk::JavaScript { "js" } else { "python" };
         let mut connect = json!({ "name": name, "version": "5.6.0" });
         if let Some(token) = &self.client.token {
             connect["token"] = json!(token);
             let inboxes = self.client.positions.iter().filter(|(c, _)| c.inbox_user().is_some());
             for (inbox, position) in inboxes {
-                connect["subs"][inbox.as_str()] = recover(position);
+                connect["subs"][inbox.as_str()] = recovery_request(position);
             }
         }
-        if let Err(ended) = self.ask(Asked::Connect, "connect", &connect).await {
-            return ended;
+        if let Err(reason) = self.send_command(PendingCommand::Connect, "connect", &connect).await {
+            return reason;
         }
         loop {
-            let due = self.due();
-            let still = self.client.still.borrow_and_update().contains(&self.client.number);
-            let silent = self.client.stopped.borrow_and_update().contains(&self.node);
+            let deadline = self.next_deadline();
+            let stalled =
+                self.client.stalled_clients.borrow_and_update().contains(&self.client.number);
+            let node_paused = self.client.paused_nodes.borrow_and_update().contains(&self.node);
             // Reading is cancel-safe; the other branches only wait.
-            let done = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                () = cut.cancelled() => {
-                    self.client.doors.leave(self.wire);
+                () = severed.cancelled() => {
+                    self.client.endpoints.abandon(self.websocket);
                     return "it was cut off".to_owned();
                 }
-                changed = self.client.still.changed() => {
+                changed = self.client.stalled_clients.changed() => {
                     changed.map_err(|_| "the run is over".to_owned())
                 }
-                changed = self.client.stopped.changed() => {
+                changed = self.client.paused_nodes.changed() => {
                     changed.map_err(|_| "the run is over".to_owned())
                 }
-                frame = self.wire.read(), if !still && !silent => self.handle(frame).await,
-                () = sleep_until(due), if !still => self.tick().await,
+                frame = self.websocket.read(), if !stalled && !node_paused => self.handle_frame(frame).await,
+                () = sleep_until(deadline), if !stalled => self.tick().await,
             };
-            if let Err(ended) = done {
-                return ended;
+            if let Err(reason) = result {
+                return reason;
             }
         }
     }
 
     /// When the client must act next if the server sends nothing.
-    fn due(&self) -> Instant {
-        let timeout = self.open.values().map(|(since, _)| *since + COMMAND_TIMEOUT);
-        let again = self.resubscribe.iter().map(|(at, _)| *at);
-        timeout.chain(again).chain([self.publish_at]).min().unwrap_or(self.publish_at)
+    fn next_deadline(&self) -> Instant {
+        let timeout = self.pending.values().map(|(sent_at, _)| *sent_at + COMMAND_TIMEOUT);
+        let resubscribe = self.resubscribe.iter().map(|(at, _)| *at);
+        timeout.chain(resubscribe).chain([self.publish_at]).min().unwrap_or(self.publish_at)
     }
 
-    async fn tick(&mut self) -> Result<(), Ended> {
+    async fn tick(&mut self) -> Result<(), CloseReason> {
         let now = Instant::now();
-        let over = self.open.extract_if(.., |_, (since, _)| *since + COMMAND_TIMEOUT <= now);
+        let timed_out =
+            self.pending.extract_if(.., |_, (sent_at, _)| *sent_at + COMMAND_TIMEOUT <= now);
         // A change without a reply stays unknown. If another reply is missing, the client connects again.
-        let told = |asked: &Asked| !matches!(asked, Asked::Publish(_) | Asked::Set(_));
-        if over.filter(|(_, (_, asked))| told(asked)).count() > 0 {
+        let needs_reply = |pending: &PendingCommand| {
+            !matches!(pending, PendingCommand::Publish(_) | PendingCommand::Set(_))
+        };
+        if timed_out.filter(|(_, (_, pending))| needs_reply(pending)).count() > 0 {
             return Err("no reply in time".to_owned());
         }
         let due: Vec<_> = self.resubscribe.extract_if(.., |(at, _)| *at <= now).collect();
@@ -134,246 +138,271 @@ impl<'a, D: Doors> Connection<'a, D> {
             self.subscribe(channel).await?;
         }
         if self.publish_at <= now {
-            let pace = self.client.pace.as_millis() as u64;
-            let pause = self.client.random.random_range(pace / 2..=pace * 3 / 2);
-            self.publish_at = now + Duration::from_millis(pause.max(1));
-            let doing = *self.client.doing.borrow();
-            match doing {
-                Doing::Publish if self.client.keeps && self.client.random.random_bool(SETS) => {
-                    self.set().await?;
+            let interval = self.client.publish_interval.as_millis() as u64;
+            let delay = self.client.rng.random_range(interval / 2..=interval * 3 / 2);
+            self.publish_at = now + Duration::from_millis(delay.max(1));
+            let activity = *self.client.activity.borrow();
+            match activity {
+                Activity::Publish
+                    if self.client.sets_attribute
+                        && self.client.rng.random_bool(SET_PROBABILITY) =>
+                {
+                    self.set_attribute().await?;
                 }
-                Doing::Publish => self.publish().await?,
-                Doing::Ask(number) if number != self.asked => {
-                    self.asked = number;
-                    self.ask_who_is_there().await?;
-                    self.get().await?;
+                Activity::Publish => self.publish().await?,
+                Activity::Query(number) if number != self.last_query_round => {
+                    self.last_query_round = number;
+                    self.query_presence().await?;
+                    self.get_attribute().await?;
                 }
-                Doing::Ask(_) | Doing::Nothing => {}
+                Activity::Query(_) | Activity::Idle => {}
             }
         }
         Ok(())
     }
 
-    async fn publish(&mut self) -> Result<(), Ended> {
+    async fn publish(&mut self) -> Result<(), CloseReason> {
         if self.subscribed.is_empty() {
             return Ok(());
         }
-        let choice = self.client.random.random_range(0..self.subscribed.len());
+        let choice = self.client.rng.random_range(0..self.subscribed.len());
         let channel = self.subscribed[choice].clone();
         let (client, connection) = (self.client.number, self.number);
-        let number = self.client.history.borrow_mut().send(client, connection, channel.clone());
+        let number =
+            self.client.history.borrow_mut().record_send(client, connection, channel.clone());
         let data = Payload::new(number, self.client.padding);
         let command = json!({ "channel": channel.as_str(), "data": data });
-        self.ask(Asked::Publish(number), "publish", &command).await
+        self.send_command(PendingCommand::Publish(number), "publish", &command).await
     }
 
     /// Gives the attribute its next value.
-    async fn set(&mut self) -> Result<(), Ended> {
+    async fn set_attribute(&mut self) -> Result<(), CloseReason> {
         let client = self.client.number;
-        let value = self.kept().send();
-        let data = json!({ "key": attribute(client), "value": value });
+        let value = self.attribute_state().send();
+        let data = json!({ "key": attribute_key(client), "value": value });
         let command = json!({ "method": "session_set", "data": data });
-        self.ask(Asked::Set(value), "rpc", &command).await
+        self.send_command(PendingCommand::Set(value), "rpc", &command).await
     }
 
-    async fn get(&mut self) -> Result<(), Ended> {
-        if !self.client.keeps {
+    async fn get_attribute(&mut self) -> Result<(), CloseReason> {
+        if !self.client.sets_attribute {
             return Ok(());
         }
-        let data = json!({ "key": attribute(self.client.number) });
-        self.ask(Asked::Get, "rpc", &json!({ "method": "session_get", "data": data })).await
+        let data = json!({ "key": attribute_key(self.client.number) });
+        self.send_command(
+            PendingCommand::Get,
+            "rpc",
+            &json!({ "method": "session_get", "data": data }),
+        )
+        .await
     }
 
-    async fn ask_who_is_there(&mut self) -> Result<(), Ended> {
+    async fn query_presence(&mut self) -> Result<(), CloseReason> {
         let channels = self.subscribed.iter().filter(|channel| channel.inbox_user().is_none());
         for channel in channels.cloned().collect::<Vec<_>>() {
             let command = json!({ "channel": channel.as_str() });
-            self.ask(Asked::Presence(channel), "presence", &command).await?;
+            self.send_command(PendingCommand::Presence(channel), "presence", &command).await?;
         }
         Ok(())
     }
 
-    async fn subscribe(&mut self, channel: Channel) -> Result<(), Ended> {
+    async fn subscribe(&mut self, channel: Channel) -> Result<(), CloseReason> {
         let mut request = match self.client.positions.get(&channel) {
-            Some(position) => recover(position),
+            Some(position) => recovery_request(position),
             None => json!({}),
         };
         request["channel"] = json!(channel.as_str());
         if self.client.sdk == Sdk::JavaScript {
             request["flag"] = json!(1);
         }
-        self.ask(Asked::Subscribe(channel), "subscribe", &request).await
+        self.send_command(PendingCommand::Subscribe(channel), "subscribe", &request).await
     }
 
-    async fn ask(
+    async fn send_command(
         &mut self,
-        asked: Asked,
+        pending: PendingCommand,
         method: &str,
         request: &serde_json::Value,
-    ) -> Result<(), Ended> {
-        self.commands += 1;
-        self.open.insert(self.commands, (Instant::now(), asked));
-        let command = json!({ "id": self.commands, method: request });
-        self.wire.send(command.to_string()).await.map_err(|error| error.to_string())
+    ) -> Result<(), CloseReason> {
+        self.last_command_id += 1;
+        self.pending.insert(self.last_command_id, (Instant::now(), pending));
+        let command = json!({ "id": self.last_command_id, method: request });
+        self.websocket.send(command.to_string()).await.map_err(|error| error.to_string())
     }
 
-    async fn handle(&mut self, frame: Frame) -> Result<(), Ended> {
+    async fn handle_frame(&mut self, frame: Frame) -> Result<(), CloseReason> {
         let text = match frame {
             Frame::Text(text) => text,
-            Frame::Close(code) => return Err(self.closed(format!("closed with {code}"))),
-            Frame::End => return Err(self.closed("the connection ended".to_owned())),
+            Frame::Close(code) => return Err(self.record_close(format!("closed with {code}"))),
+            Frame::Disconnected => return Err(self.record_close("the connection ended".to_owned())),
         };
         for line in text.lines() {
             let reply: Reply =
                 serde_json::from_str(line).map_err(|error| format!("{error} in {line}"))?;
             match reply {
-                Reply { push: Some(push), .. } => self.pushed(push).await?,
+                Reply { push: Some(push), .. } => self.handle_push(push).await?,
                 Reply { id: 0, .. } => {
-                    self.wire.send("{}".to_owned()).await.map_err(|error| error.to_string())?;
+                    self.websocket
+                        .send("{}".to_owned())
+                        .await
+                        .map_err(|error| error.to_string())?;
                 }
-                reply => self.replied(reply).await?,
+                reply => self.handle_reply(reply).await?,
             }
         }
         Ok(())
     }
 
-    fn closed(&self, why: Ended) -> Ended {
+    fn record_close(&self, reason: CloseReason) -> CloseReason {
         self.client.history.borrow_mut().closed += 1;
-        why
+        reason
     }
 
-    async fn replied(&mut self, reply: Reply) -> Result<(), Ended> {
+    async fn handle_reply(&mut self, reply: Reply) -> Result<(), CloseReason> {
         // A publication that was given up is forgotten, so its reply is ignored.
-        let Some((_, asked)) = self.open.remove(&reply.id) else { return Ok(()) };
-        match (asked, reply.error) {
-            (Asked::Connect, None) => {
-                self.client.history.borrow_mut().connect();
-                self.client.trace.event(format_args!("client {} connected", self.client.number));
-                self.connected(reply.connect.unwrap_or_default())?;
+        let Some((_, pending)) = self.pending.remove(&reply.id) else { return Ok(()) };
+        match (pending, reply.error) {
+            (PendingCommand::Connect, None) => {
+                self.client.history.borrow_mut().record_connect();
+                self.client
+                    .trace
+                    .log_verbose(format_args!("client {} connected", self.client.number));
+                self.handle_connected(reply.connect.unwrap_or_default())?;
                 for channel in self.client.channels.clone() {
                     self.subscribe(channel).await?;
                 }
             }
-            (Asked::Publish(number), None) => {
-                self.client.trace.event(format_args!("publication {number} acknowledged"));
-                self.client.history.borrow_mut().acknowledge(number);
+            (PendingCommand::Publish(number), None) => {
+                self.client.trace.log_verbose(format_args!("publication {number} acknowledged"));
+                self.client.history.borrow_mut().record_ack(number);
             }
-            (Asked::Publish(number), Some(refused)) => {
-                let code = refused.code;
-                self.client.trace.tell(format_args!("publication {number} refused: {code}"));
-                self.client.history.borrow_mut().refuse();
+            (PendingCommand::Publish(number), Some(error)) => {
+                let code = error.code;
+                self.client.trace.log(format_args!("publication {number} refused: {code}"));
+                self.client.history.borrow_mut().record_refusal();
             }
-            (Asked::Presence(channel), None) => {
+            (PendingCommand::Presence(channel), None) => {
                 let present = reply.presence.ok_or("a presence reply without a result")?.users();
                 let client = self.client.number;
-                self.client.history.borrow_mut().present.insert((client, channel), present);
+                self.client.history.borrow_mut().presence.insert((client, channel), present);
             }
-            (Asked::Set(value), None) => self.kept().acknowledge(value),
+            (PendingCommand::Set(value), None) => self.attribute_state().acknowledge(value),
             // It may still be carried out.
-            (Asked::Set(_), Some(_)) => {}
-            (Asked::Get, None) => {
+            (PendingCommand::Set(_), Some(_)) => {}
+            (PendingCommand::Get, None) => {
                 let read = reply.rpc.ok_or("a reply without a result")?.data.attributes;
-                self.kept().shown = Some(read.into_values().next());
+                self.attribute_state().last_read = Some(read.into_values().next());
             }
             // The run asks again.
-            (Asked::Presence(_) | Asked::Get, Some(_)) => {}
-            (Asked::Subscribe(channel), None) => {
+            (PendingCommand::Presence(_) | PendingCommand::Get, Some(_)) => {}
+            (PendingCommand::Subscribe(channel), None) => {
                 let subscribed = reply.subscribe.ok_or("a subscribe reply without a result")?;
-                self.subscribed_to(channel, subscribed)?;
+                self.handle_subscribed(channel, subscribed)?;
             }
-            (Asked::Subscribe(channel), Some(refused)) if refused.temporary => {
+            (PendingCommand::Subscribe(channel), Some(error)) if error.temporary => {
                 let client = self.client.number;
-                self.client.trace.tell(format_args!("client {client}: not yet in {channel}"));
-                self.resubscribe.push((Instant::now() + RESUBSCRIBE_AFTER, channel));
+                self.client.trace.log(format_args!("client {client}: not yet in {channel}"));
+                self.resubscribe.push((Instant::now() + RESUBSCRIBE_DELAY, channel));
             }
-            (_, Some(refused)) => return Err(format!("refused for good: {}", refused.code)),
+            (_, Some(error)) => return Err(format!("refused for good: {}", error.code)),
         }
         Ok(())
     }
 
-    fn kept(&self) -> RefMut<'_, Kept> {
+    fn attribute_state(&self) -> RefMut<'_, AttributeState> {
         let client = self.client.number;
         let history = self.client.history.borrow_mut();
-        RefMut::map(history, |history| history.kept.entry(client).or_default())
+        RefMut::map(history, |history| history.attributes.entry(client).or_default())
     }
 
     /// The server has subscribed the client to its inbox. If the client has no position there, the server
     /// does so later.
-    fn connected(&mut self, reply: Connected) -> Result<(), Ended> {
+    fn handle_connected(&mut self, reply: Connected) -> Result<(), CloseReason> {
         // As SDKs do, forget the position in an inbox that the reply leaves out.
-        let kept = |channel: &Channel| {
+        let is_retained = |channel: &Channel| {
             channel.inbox_user().is_none() || reply.subs.contains_key(channel.as_str())
         };
-        self.client.positions.retain(|channel, _| kept(channel));
+        self.client.positions.retain(|channel, _| is_retained(channel));
         for (channel, subscribed) in reply.subs {
             let channel = Channel::parse(&channel).map_err(|error| error.to_string())?;
-            self.subscribed_to(channel, subscribed)?;
+            self.handle_subscribed(channel, subscribed)?;
         }
         Ok(())
     }
 
     /// The server subscribes the client after it has connected, or tells it that the stream goes on under
     /// another name.
-    fn pushed_into(&mut self, channel: Channel, push: Subscribed) -> Result<(), Ended> {
+    fn handle_subscribe_push(
+        &mut self,
+        channel: Channel,
+        push: Subscribed,
+    ) -> Result<(), CloseReason> {
         let known = self.client.positions.contains_key(&channel);
-        self.subscribed.retain(|kept| *kept != channel);
+        self.subscribed.retain(|other| *other != channel);
         let subscribed = Subscribed { was_recovering: known, recovered: known, ..push };
-        self.subscribed_to(channel, subscribed)
+        self.handle_subscribed(channel, subscribed)
     }
 
-    fn subscribed_to(&mut self, channel: Channel, reply: Subscribed) -> Result<(), Ended> {
+    fn handle_subscribed(
+        &mut self,
+        channel: Channel,
+        reply: Subscribed,
+    ) -> Result<(), CloseReason> {
         let epoch = reply.epoch.ok_or("a subscribe reply without a position")?;
         let position = Position { epoch, offset: reply.offset };
         let client = self.client.number;
-        let seen = match (reply.was_recovering, reply.recovered) {
-            (true, true) => Seen::Continued(position),
-            (gap, _) => Seen::Began { position, at_ms: crate::cluster::clock::now_ms(), gap },
+        let observation = match (reply.was_recovering, reply.recovered) {
+            (true, true) => Observation::Resumed(position),
+            (gap, _) => {
+                Observation::Started { position, at_ms: crate::cluster::clock::now_ms(), gap }
+            }
         };
-        self.client.trace.tell(format_args!("client {client} in {channel}: {seen:?}"));
-        self.client.history.borrow_mut().see(client, &channel, seen);
+        self.client.trace.log(format_args!("client {client} in {channel}: {observation:?}"));
+        self.client.history.borrow_mut().observe(client, &channel, observation);
         self.client.positions.insert(channel.clone(), position);
         for publication in reply.publications {
-            self.receive(&channel, &publication);
+            self.handle_publication(&channel, &publication);
         }
         self.subscribed.push(channel);
         Ok(())
     }
 
-    async fn pushed(&mut self, push: Push) -> Result<(), Ended> {
+    async fn handle_push(&mut self, push: Push) -> Result<(), CloseReason> {
         let channel = Channel::parse(&push.channel).map_err(|error| error.to_string())?;
         if let Some(publication) = &push.publication {
-            self.receive(&channel, publication);
+            self.handle_publication(&channel, publication);
         }
         if let Some(subscribed) = push.subscribe {
-            return self.pushed_into(channel, subscribed);
+            return self.handle_subscribe_push(channel, subscribed);
         }
         if let Some(unsubscribed) = push.unsubscribe {
             let (client, code) = (self.client.number, unsubscribed.code);
-            self.client.trace.tell(format_args!("client {client} out of {channel}: {code}"));
-            self.subscribed.retain(|kept| *kept != channel);
+            self.client.trace.log(format_args!("client {client} out of {channel}: {code}"));
+            self.subscribed.retain(|other| *other != channel);
             self.subscribe(channel).await?;
         }
         Ok(())
     }
 
-    fn receive(&mut self, channel: &Channel, publication: &Publication) {
+    fn handle_publication(&mut self, channel: &Channel, publication: &Publication) {
         let Client { number, history, trace, positions, .. } = &mut *self.client;
         let Some(position) = positions.get_mut(channel) else { return };
         position.offset = publication.offset;
         position.epoch = publication.epoch.unwrap_or(position.epoch);
         let (data, offset) = (publication.data.number(), publication.offset);
-        trace.event(format_args!("client {number} in {channel}: received {data} as {offset}"));
-        history.borrow_mut().see(*number, channel, Seen::Publication(*position, data));
+        trace
+            .log_verbose(format_args!("client {number} in {channel}: received {data} as {offset}"));
+        history.borrow_mut().observe(*number, channel, Observation::Publication(*position, data));
     }
 }
 
 /// The name of the attribute that only this client sets for its user.
-fn attribute(client: usize) -> String {
+fn attribute_key(client: usize) -> String {
     format!("of client {client}")
 }
 
 /// The request to continue a channel from a position.
-fn recover(position: &Position) -> serde_json::Value {
+fn recovery_request(position: &Position) -> serde_json::Value {
     let (epoch, offset) = (position.epoch.to_string(), position.offset);
     json!({ "recover": true, "epoch": epoch, "offset": offset })
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub(super) struct Reply {
     #[serde(default)]
     pub(super) id: u32,
-    pub(super) error: Option<Refused>,
+    pub(super) error: Option<ReplyError>,
     pub(super) connect: Option<Connected>,
     pub(super) subscribe: Option<Subscribed>,
     pub(super) presence: Option<Presence>,
@@ -28,13 +28,13 @@ pub(super) struct Connected {
 #[derive(Deserialize)]
 pub(super) struct Presence {
     #[serde(default)]
-    presence: BTreeMap<String, Present>,
+    presence: BTreeMap<String, PresenceEntry>,
 }
 
 impl Presence {
     /// The user of each connection, in order; empty for a connection without a user.
     pub(super) fn users(self) -> Vec<String> {
-        let mut users: Vec<String> = self.presence.into_values().map(|here| here.user).collect();
+        let mut users: Vec<String> = self.presence.into_values().map(|entry| entry.user).collect();
         users.sort_unstable();
         users
     }
@@ -54,13 +54,13 @@ pub(super) struct Attributes {
 }
 
 #[derive(Deserialize)]
-struct Present {
+struct PresenceEntry {
     #[serde(default)]
     user: String,
 }
 
 #[derive(Deserialize)]
-pub(super) struct Refused {
+pub(super) struct ReplyError {
     pub(super) code: u32,
     #[serde(default)]
     pub(super) temporary: bool,
@@ -128,7 +128,7 @@ pub(super) struct Unsubscribed {
     pub(super) code: u32,
 }
 
-fn epoch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<StreamEpoch>, D::Error> {
-    let text = String::deserialize(from)?;
+fn epoch<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<StreamEpoch>, D::Error> {
+    let text = String::deserialize(deserializer)?;
     text.parse().map(Some).map_err(serde::de::Error::custom)
 }

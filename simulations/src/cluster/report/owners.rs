@@ -5,12 +5,12 @@ use orbweb::protocol::channel::Channel;
 use orbweb::protocol::ids::Slot;
 use orbweb::protocol::peer::SlotRange;
 
-use super::canvas::{Canvas, ROW};
-use super::span::{Time, Track};
-use crate::checkers::delivered::Acknowledged;
+use super::canvas::{Canvas, ROW_HEIGHT};
+use super::span::{TimeRange, Track};
+use crate::checkers::delivery::Acknowledged;
+use crate::cluster::event_log::RunEvent;
 use crate::cluster::history::History;
-use crate::cluster::setup::{Setup, name};
-use crate::cluster::story::Mark;
+use crate::cluster::setup::{Setup, node_name};
 
 /// How many channels are shown.
 const CHANNELS: usize = 6;
@@ -20,7 +20,7 @@ const MISSED_MAX: usize = 20;
 const COLOURS: usize = 8;
 
 pub(super) fn draw(
-    marks: &[(u64, Mark)],
+    events: &[(u64, RunEvent)],
     history: &History,
     (setup, failure): (&Setup, &str),
     canvas: &mut Canvas,
@@ -30,15 +30,15 @@ pub(super) fn draw(
         "of the slots of the busiest channels and of those that the failure names; who leaves owns \
          until another does; striped: nobody; ✕ sent, acknowledged, and never seen by somebody",
     );
-    for channel in shown(history, failure) {
+    for channel in channels_to_show(history, failure) {
         let slot = channel.slot(setup.slots);
-        canvas.row(channel.as_str(), ROW, |canvas, y, height| {
-            for (time, owners) in owners(marks, slot).finish(canvas.end_ms()) {
+        canvas.row(channel.as_str(), ROW_HEIGHT, |canvas, y, height| {
+            for (time, owners) in owners(events, slot).finish(canvas.end_ms()) {
                 draw_owners(canvas, (time, &owners), (y, height), slot);
             }
-            let missed = missed(history, &channel).into_iter().take(MISSED_MAX);
-            for (at_ms, what) in missed.filter(|_| !failure.is_empty()) {
-                canvas.sign("missed", at_ms, y + height - 7.0, "✕", &what);
+            let missed = missed_publications(history, &channel).into_iter().take(MISSED_MAX);
+            for (at_ms, label) in missed.filter(|_| !failure.is_empty()) {
+                canvas.symbol("missed", at_ms, y + height - 7.0, "✕", &label);
             }
         });
     }
@@ -46,16 +46,16 @@ pub(super) fn draw(
 
 fn draw_owners(
     canvas: &mut Canvas,
-    (time, owners): (Time, &[usize]),
+    (time, owners): (TimeRange, &[usize]),
     (y, height): (f64, f64),
     slot: Slot,
 ) {
-    let each = height / owners.len().max(1) as f64;
-    for (place, node) in owners.iter().enumerate() {
-        let y = y + place as f64 * each;
+    let bar_height = height / owners.len().max(1) as f64;
+    for (index, node) in owners.iter().enumerate() {
+        let y = y + index as f64 * bar_height;
         let class = format!("owner o{}", node % COLOURS);
-        canvas.bar(&class, time, (y, each), &format!("{} owns {slot:?}", name(*node)));
-        canvas.within(time, y + each / 2.0 + 8.0, &name(*node));
+        canvas.bar(&class, time, (y, bar_height), &format!("{} owns {slot:?}", node_name(*node)));
+        canvas.label_inside(time, y + bar_height / 2.0 + 8.0, &node_name(*node));
     }
     match owners.len() {
         0 => canvas.bar("nobody", time, (y, height), "nobody owns it"),
@@ -66,26 +66,27 @@ fn draw_owners(
 
 /// The publications of a channel that some client should have seen and never saw: when each was sent, and who
 /// missed it.
-fn missed(history: &History, channel: &Channel) -> BTreeMap<u64, String> {
-    let acknowledged = Acknowledged::of(history);
+fn missed_publications(history: &History, channel: &Channel) -> BTreeMap<u64, String> {
+    let acknowledged = Acknowledged::from_history(history);
     let mut missed = BTreeMap::new();
-    for reader in history.expected.iter().filter(|(_, followed)| followed == channel) {
-        for number in acknowledged.missed(history, reader) {
+    for subscription in history.expected.iter().filter(|(_, subscribed)| subscribed == channel) {
+        for number in acknowledged.missed(history, subscription) {
             let sent = &history.sent[number as usize];
-            let by = format!("{number}, from client {}, missed by {}", sent.client, reader.0);
-            missed.entry(sent.at_ms).or_insert(by);
+            let label =
+                format!("{number}, from client {}, missed by {}", sent.client, subscription.0);
+            missed.entry(sent.at_ms).or_insert(label);
         }
     }
     missed
 }
 
 /// The channels that the failure names, then the busiest ones.
-fn shown(history: &History, failure: &str) -> Vec<Channel> {
-    let words = || failure.split(|letter: char| letter.is_whitespace() || letter == ';');
-    let words = || words().map(|word| word.trim_end_matches([':', ',']));
+fn channels_to_show(history: &History, failure: &str) -> Vec<Channel> {
+    let tokens = || failure.split(|character: char| character.is_whitespace() || character == ';');
+    let tokens = || tokens().map(|token| token.trim_end_matches([':', ',']));
     let (mut named, others): (Vec<_>, Vec<_>) = busiest(history)
         .into_iter()
-        .partition(|channel| words().any(|word| word == channel.as_str()));
+        .partition(|channel| tokens().any(|token| token == channel.as_str()));
     named.extend(others);
     named.truncate(CHANNELS);
     named
@@ -102,25 +103,25 @@ fn busiest(history: &History) -> Vec<Channel> {
     channels.into_iter().map(|(channel, _)| channel.clone()).collect()
 }
 
-fn owners(marks: &[(u64, Mark)], slot: Slot) -> Track<Vec<usize>> {
-    let (mut owning, mut leaving) = (BTreeSet::new(), BTreeSet::new());
+fn owners(events: &[(u64, RunEvent)], slot: Slot) -> Track<Vec<usize>> {
+    let (mut owning, mut draining) = (BTreeSet::new(), BTreeSet::new());
     let mut track = Track::default();
     let includes = |ranges: &[SlotRange]| ranges.iter().any(|r| r.first <= slot && slot <= r.last);
-    for (at_ms, mark) in marks {
-        match mark {
-            Mark::Owns(node, ranges) if includes(ranges) => {
-                owning.retain(|other| !leaving.contains(other));
+    for (at_ms, event) in events {
+        match event {
+            RunEvent::Owns(node, ranges) if includes(ranges) => {
+                owning.retain(|other| !draining.contains(other));
                 owning.insert(*node);
             }
-            Mark::Owns(node, _) | Mark::Killed(node) | Mark::Left(node) => {
+            RunEvent::Owns(node, _) | RunEvent::Killed(node) | RunEvent::Left(node) => {
                 owning.remove(node);
             }
-            Mark::Leaves(node) => _ = leaving.insert(*node),
-            Mark::Started(node) => _ = leaving.remove(node),
+            RunEvent::Draining(node) => _ = draining.insert(*node),
+            RunEvent::Started(node) => _ = draining.remove(node),
             _ => continue,
         }
         // Before its first owner, the slot doesn't lack one.
-        if !owning.is_empty() || track.has_begun() {
+        if !owning.is_empty() || track.has_started() {
             track.set(*at_ms, Some(owning.iter().copied().collect()));
         }
     }
@@ -130,21 +131,21 @@ fn owners(marks: &[(u64, Mark)], slot: Slot) -> Track<Vec<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::history::Sent;
+    use crate::cluster::history::SentPublication;
 
     #[test]
-    fn who_leaves_owns_until_another_does() {
+    fn a_draining_node_stays_owner_until_another_takes_over() {
         let ranges = vec![SlotRange { first: Slot(3), last: Slot(5) }];
-        let marks = [
-            (0, Mark::Started(1)),
-            (10, Mark::Owns(1, ranges.clone())),
-            (20, Mark::Owns(2, ranges.clone())),
-            (30, Mark::Owns(2, Vec::new())),
-            (40, Mark::Leaves(1)),
-            (50, Mark::Owns(0, ranges)),
-            (60, Mark::Killed(0)),
+        let events = [
+            (0, RunEvent::Started(1)),
+            (10, RunEvent::Owns(1, ranges.clone())),
+            (20, RunEvent::Owns(2, ranges.clone())),
+            (30, RunEvent::Owns(2, Vec::new())),
+            (40, RunEvent::Draining(1)),
+            (50, RunEvent::Owns(0, ranges)),
+            (60, RunEvent::Killed(0)),
         ];
-        let spans = owners(&marks, Slot(4)).finish(70);
+        let spans = owners(&events, Slot(4)).finish(70);
         let expected = [
             ((10, 20), vec![1]),
             ((20, 30), vec![1, 2]),
@@ -162,10 +163,16 @@ mod tests {
         for number in [1, 1, 1, 12, 12, 2] {
             let (at_ms, acknowledged) = (0, true);
             let channel = channel(number);
-            history.sent.push(Sent { client: 0, connection: 0, channel, at_ms, acknowledged });
+            history.sent.push(SentPublication {
+                client: 0,
+                connection: 0,
+                channel,
+                at_ms,
+                acknowledged,
+            });
         }
-        assert_eq!(shown(&history, ""), [channel(1), channel(12), channel(2)]);
+        assert_eq!(channels_to_show(&history, ""), [channel(1), channel(12), channel(2)]);
         let missed = "I1: client 0 never saw [4] of chat:12; it began at Some(849) ms";
-        assert_eq!(shown(&history, missed), [channel(12), channel(1), channel(2)]);
+        assert_eq!(channels_to_show(&history, missed), [channel(12), channel(1), channel(2)]);
     }
 }

@@ -1,39 +1,39 @@
 //! Values that stay the same from one moment to another.
 
 /// From and to, in milliseconds.
-pub(super) type Time = (u64, u64);
+pub(super) type TimeRange = (u64, u64);
 
 /// A value over time. There may also be none.
 pub(super) struct Track<T> {
-    open: Option<(u64, T)>,
-    spans: Vec<(Time, T)>,
+    current: Option<(u64, T)>,
+    spans: Vec<(TimeRange, T)>,
 }
 
 impl<T> Default for Track<T> {
     fn default() -> Self {
-        Self { open: None, spans: Vec::new() }
+        Self { current: None, spans: Vec::new() }
     }
 }
 
 impl<T: PartialEq> Track<T> {
     /// Sets the value from this moment on.
-    pub(super) fn set(&mut self, at_ms: u64, now: Option<T>) {
-        if self.open.as_ref().map(|(_, open)| open) == now.as_ref() {
+    pub(super) fn set(&mut self, at_ms: u64, value: Option<T>) {
+        if self.current.as_ref().map(|(_, current)| current) == value.as_ref() {
             return;
         }
-        if let Some((from_ms, was)) = self.open.take() {
-            self.spans.push(((from_ms, at_ms), was));
+        if let Some((from_ms, previous)) = self.current.take() {
+            self.spans.push(((from_ms, at_ms), previous));
         }
-        self.open = now.map(|now| (at_ms, now));
+        self.current = value.map(|value| (at_ms, value));
     }
 
     /// Whether there has ever been a value.
-    pub(super) fn has_begun(&self) -> bool {
-        self.open.is_some() || !self.spans.is_empty()
+    pub(super) fn has_started(&self) -> bool {
+        self.current.is_some() || !self.spans.is_empty()
     }
 
     /// All values with their times, until the end.
-    pub(super) fn finish(mut self, end_ms: u64) -> Vec<(Time, T)> {
+    pub(super) fn finish(mut self, end_ms: u64) -> Vec<(TimeRange, T)> {
         self.set(end_ms, None);
         self.spans
     }
@@ -44,10 +44,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stays_the_same_is_one_span() {
+    fn equal_consecutive_values_form_one_span() {
         let mut track = Track::default();
-        for (at_ms, now) in [(1, Some('a')), (2, Some('a')), (5, None), (7, Some('b'))] {
-            track.set(at_ms, now);
+        for (at_ms, value) in [(1, Some('a')), (2, Some('a')), (5, None), (7, Some('b'))] {
+            track.set(at_ms, value);
         }
         assert_eq!(track.finish(9), [((1, 5), 'a'), ((7, 9), 'b')]);
     }

@@ -6,30 +6,30 @@ use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;
 
-use crate::cluster::conditions::Cut;
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::conditions::Direction;
+use crate::cluster::{Cluster, STABLE_AFTER};
 
 const ROUNDS: usize = 3;
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
-    let first = cluster.random.random_range(0..cluster.setup.nodes);
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
+    let first = cluster.rng.random_range(0..cluster.setup.nodes);
     for round in 0..ROUNDS {
-        let one = (first + round) % cluster.setup.nodes;
-        cluster.cut(&[one], Cut::BothWays);
-        cluster.hold_ms(500..=6_000).await;
+        let isolated = (first + round) % cluster.setup.nodes;
+        cluster.partition(&[isolated], Direction::Both);
+        cluster.sleep_random_ms(500..=6_000).await;
         cluster.heal();
-        cluster.agree().await?;
-        let kept_ms = cluster.setup.kept_for.as_millis() as u64;
-        let later = cluster.random.random_range(kept_ms / 2..=kept_ms * 5 / 4);
-        sleep(Duration::from_millis(later)).await;
-        let owner = cluster.some_owner().await?;
+        cluster.wait_for_agreement().await?;
+        let ttl_ms = cluster.setup.history_ttl.as_millis() as u64;
+        let delay_ms = cluster.rng.random_range(ttl_ms / 2..=ttl_ms * 5 / 4);
+        sleep(Duration::from_millis(delay_ms)).await;
+        let owner = cluster.random_owner().await?;
         cluster.kill(owner)?;
-        cluster.agree().await?;
+        cluster.wait_for_agreement().await?;
         cluster.start_node(owner, true).await?;
-        cluster.ready().await?;
+        cluster.wait_until_ready().await?;
     }
-    cluster.rest().await?;
+    cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps();
     ensure!(gaps == 0, "I1: {gaps} gaps were announced");
     Ok(())

@@ -3,22 +3,22 @@
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
-use super::smoke::nobody_noticed;
-use crate::cluster::{Cluster, SETTLED};
+use super::smoke::check_clients_unaffected;
+use crate::cluster::{Cluster, STABLE_AFTER};
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
     let mut nodes = cluster.running();
-    nodes.shuffle(&mut cluster.random);
+    nodes.shuffle(&mut cluster.rng);
     let half = nodes.len() / 2;
     // The last node is the bridge.
     for one in &nodes[..half] {
         for other in &nodes[half..2 * half] {
-            cluster.cut_link(*one, *other);
+            cluster.block_link(*one, *other);
         }
     }
-    cluster.hold_ms(1_500..=6_000).await;
+    cluster.sleep_random_ms(1_500..=6_000).await;
     cluster.heal();
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }

@@ -6,19 +6,19 @@ use std::time::Duration;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
-use super::records::goes_and_returns;
+use super::kill_owner::check_positions_recovered;
+use super::records::restart_node;
 use crate::cluster::Cluster;
 
 const ROUNDS: usize = 4;
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
-        let busy = cluster.random.random_range(1_000..=2_000);
-        sleep(Duration::from_millis(busy)).await;
-        let owner = cluster.some_owner().await?;
-        goes_and_returns(owner, cluster, |cluster| cluster.set_wall_clock(owner)).await?;
+        let traffic_ms = cluster.rng.random_range(1_000..=2_000);
+        sleep(Duration::from_millis(traffic_ms)).await;
+        let owner = cluster.random_owner().await?;
+        restart_node(owner, cluster, |cluster| cluster.randomize_wall_clock(owner)).await?;
     }
-    cluster.rest().await?;
-    nobody_lost_track(cluster)
+    cluster.quiesce().await?;
+    check_positions_recovered(cluster)
 }

@@ -9,147 +9,152 @@ use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::time::{Instant, sleep};
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
-use crate::cluster::disks::Harm;
-use crate::cluster::setup::name;
+use crate::cluster::disks::DiskDamage;
+use crate::cluster::setup::node_name;
 use crate::disk::Fault;
 
 /// How many milliseconds longer a sync of a slow disk takes. Some take so long that the node gives up waiting.
-const MORE_SYNC_MS: [u64; 3] = [100, 1_000, 12_000];
+const EXTRA_SYNC_MS: [u64; 3] = [100, 1_000, 12_000];
 /// The most milliseconds for which all nodes are off.
-const OFF_MS: u64 = 5_000;
+const DOWNTIME_MS_MAX: u64 = 5_000;
 /// Nodes whose disks work are ready within this time after a power loss.
-const READY: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time between two looks at them.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long they must then serve without refusing anything.
-const SERVES: Duration = Duration::from_secs(3);
+const SERVING_DURATION: Duration = Duration::from_secs(3);
 /// How much longer than nodes wait for each other a late one is off.
-const LATER: Duration = Duration::from_secs(10);
+const EXTRA_DOWNTIME: Duration = Duration::from_secs(10);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    fail_for_a_while(cluster).await?;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    fail_temporarily(cluster).await?;
     fail_after_a_power_loss(cluster).await?;
-    harm(cluster).await?;
-    come_back_late(cluster).await?;
-    cluster.rest().await?;
-    nobody_lost_track(cluster)
+    damage_disks(cluster).await?;
+    restart_late(cluster).await?;
+    cluster.quiesce().await?;
+    check_positions_recovered(cluster)
 }
 
 /// Some nodes: one less than there are copies.
-fn some(cluster: &mut Cluster) -> Vec<usize> {
+fn pick_victims(cluster: &mut Cluster) -> Vec<usize> {
     let mut nodes = cluster.running();
-    nodes.shuffle(&mut cluster.random);
+    nodes.shuffle(&mut cluster.rng);
     nodes.truncate(usize::from(cluster.setup.copies) - 1);
     nodes
 }
 
-async fn publish_on(cluster: &mut Cluster) {
-    let busy = cluster.random.random_range(1_000..=3_000);
-    sleep(Duration::from_millis(busy)).await;
+async fn run_traffic(cluster: &mut Cluster) {
+    let traffic_ms = cluster.rng.random_range(1_000..=3_000);
+    sleep(Duration::from_millis(traffic_ms)).await;
 }
 
 /// Lets all nodes lose their power. Returns them.
 async fn lose_power(cluster: &mut Cluster) -> anyhow::Result<Vec<usize>> {
     let nodes = cluster.running();
     nodes.iter().try_for_each(|node| cluster.kill(*node))?;
-    let off = cluster.random.random_range(300..=OFF_MS);
-    sleep(Duration::from_millis(off)).await;
+    let downtime_ms = cluster.rng.random_range(300..=DOWNTIME_MS_MAX);
+    sleep(Duration::from_millis(downtime_ms)).await;
     Ok(nodes)
 }
 
 /// Disks have a fault while all nodes run, and work again.
-async fn fail_for_a_while(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let ill = some(cluster);
-    for node in &ill {
-        let slow = *MORE_SYNC_MS.choose(&mut cluster.random).expect("there are some");
+async fn fail_temporarily(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let faulty = pick_victims(cluster);
+    for node in &faulty {
+        let slow = *EXTRA_SYNC_MS.choose(&mut cluster.rng).expect("there are some");
         let faults = [Fault::Full, Fault::Broken, Fault::ReadOnly, Fault::Slow(slow)];
-        let fault = faults.choose(&mut cluster.random).copied();
+        let fault = faults.choose(&mut cluster.rng).copied();
         cluster.set_disk_fault(*node, fault);
     }
-    publish_on(cluster).await;
-    ill.iter().for_each(|node| cluster.set_disk_fault(*node, None));
-    cluster.ready().await
+    run_traffic(cluster).await;
+    faulty.iter().for_each(|node| cluster.set_disk_fault(*node, None));
+    cluster.wait_until_ready().await
 }
 
 /// Disks fail just before a power loss, and go on failing. The other nodes serve without them, and these say why they
 /// don't.
 async fn fail_after_a_power_loss(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let ill = some(cluster);
-    for node in &ill {
+    let faulty = pick_victims(cluster);
+    for node in &faulty {
         let faults = [Fault::Full, Fault::Broken, Fault::ReadOnly];
-        let fault = faults.choose(&mut cluster.random).copied();
+        let fault = faults.choose(&mut cluster.rng).copied();
         cluster.set_disk_fault(*node, fault);
     }
-    publish_on(cluster).await;
+    run_traffic(cluster).await;
     for node in lose_power(cluster).await? {
         cluster.start_node(node, true).await?;
     }
-    let well: Vec<usize> = cluster.running().into_iter().filter(|it| !ill.contains(it)).collect();
-    let deadline = Instant::now() + READY;
-    while let Some(unready) = unready(cluster, &well).await? {
-        ensure!(Instant::now() < deadline, "I14: though their disks work, {unready}");
-        sleep(LOOK_EVERY).await;
+    let healthy: Vec<usize> =
+        cluster.running().into_iter().filter(|it| !faulty.contains(it)).collect();
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while let Some(not_ready) = first_not_ready(cluster, &healthy).await? {
+        ensure!(Instant::now() < deadline, "I14: though their disks work, {not_ready}");
+        sleep(POLL_INTERVAL).await;
     }
-    for node in &ill {
-        let reasons = cluster.facts(*node)?.ready().await.err().unwrap_or_default();
-        let says_why = reasons.iter().any(|reason| reason.contains("`data_dir`"));
-        ensure!(says_why, "I14: the disk of {} fails, and it says {reasons:?}", name(*node));
+    for node in &faulty {
+        let reasons = cluster.node_context(*node)?.ready().await.err().unwrap_or_default();
+        let names_data_dir = reasons.iter().any(|reason| reason.contains("`data_dir`"));
+        ensure!(
+            names_data_dir,
+            "I14: the disk of {} fails, and it says {reasons:?}",
+            node_name(*node)
+        );
     }
     let count = |cluster: &Cluster| {
         let history = cluster.history.borrow();
         (history.acknowledged(), history.refused)
     };
     let (acknowledged, refused) = count(cluster);
-    sleep(SERVES).await;
+    sleep(SERVING_DURATION).await;
     let now = count(cluster);
     ensure!(
         now.0 > acknowledged && now.1 == refused,
         "I14: {now:?} after {acknowledged}, {refused}"
     );
-    ill.iter().for_each(|node| cluster.set_disk_fault(*node, None));
-    cluster.ready().await
+    faulty.iter().for_each(|node| cluster.set_disk_fault(*node, None));
+    cluster.wait_until_ready().await
 }
 
 /// What the first of these nodes that isn't ready waits for.
-async fn unready(cluster: &Cluster, nodes: &[usize]) -> anyhow::Result<Option<String>> {
+async fn first_not_ready(cluster: &Cluster, nodes: &[usize]) -> anyhow::Result<Option<String>> {
     for node in nodes {
-        if let Err(reasons) = cluster.facts(*node)?.ready().await {
-            return Ok(Some(format!("{} isn't ready: {reasons:?}", name(*node))));
+        if let Err(reasons) = cluster.node_context(*node)?.ready().await {
+            return Ok(Some(format!("{} isn't ready: {reasons:?}", node_name(*node))));
         }
     }
     Ok(None)
 }
 
 /// While all nodes are off, disks are lost, damaged or restored from a backup.
-async fn harm(cluster: &mut Cluster) -> anyhow::Result<()> {
+async fn damage_disks(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.back_up_disks();
-    publish_on(cluster).await;
-    let harmed = some(cluster);
+    run_traffic(cluster).await;
+    let damaged = pick_victims(cluster);
     let nodes = lose_power(cluster).await?;
-    for node in harmed {
-        let harm = *Harm::ALL.choose(&mut cluster.random).expect("there are some");
-        cluster.harm_disk(node, harm);
+    for node in damaged {
+        let damage = *DiskDamage::ALL.choose(&mut cluster.rng).expect("there are some");
+        cluster.damage_disk(node, damage);
     }
     for node in nodes {
         cluster.start_node(node, true).await?;
     }
-    cluster.ready().await
+    cluster.wait_until_ready().await
 }
 
 /// Disks come back when the others have gone on without them.
-async fn come_back_late(cluster: &mut Cluster) -> anyhow::Result<()> {
-    publish_on(cluster).await;
-    let late = some(cluster);
-    let (late, in_time): (Vec<usize>, Vec<usize>) =
+async fn restart_late(cluster: &mut Cluster) -> anyhow::Result<()> {
+    run_traffic(cluster).await;
+    let late = pick_victims(cluster);
+    let (late, on_time): (Vec<usize>, Vec<usize>) =
         lose_power(cluster).await?.into_iter().partition(|node| late.contains(node));
-    for node in in_time {
+    for node in on_time {
         cluster.start_node(node, true).await?;
     }
-    sleep(Config::default().data_wait + LATER).await;
+    sleep(Config::default().data_wait + EXTRA_DOWNTIME).await;
     for node in late {
         cluster.start_node(node, true).await?;
     }
-    cluster.ready().await
+    cluster.wait_until_ready().await
 }

@@ -3,18 +3,18 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::kill_owner::{kill_an_owner, nobody_lost_track};
+use super::kill_owner::{check_positions_recovered, kill_and_restart_owner};
 use crate::cluster::Cluster;
 
 const KILLS: usize = 2;
 /// How long clients publish before each.
-const TRAFFIC: Duration = Duration::from_secs(1);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(1);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for _ in 0..KILLS {
-        sleep(TRAFFIC).await;
-        kill_an_owner(cluster).await?;
+        sleep(TRAFFIC_DURATION).await;
+        kill_and_restart_owner(cluster).await?;
     }
-    cluster.rest().await?;
-    nobody_lost_track(cluster)
+    cluster.quiesce().await?;
+    check_positions_recovered(cluster)
 }

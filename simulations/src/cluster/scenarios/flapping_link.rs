@@ -5,26 +5,26 @@ use std::time::Duration;
 use rand::Rng;
 use tokio::time::{Instant, sleep};
 
-use super::smoke::nobody_noticed;
+use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
 /// How long it flaps.
-const FLAPPING: Duration = Duration::from_secs(15);
+const FAULT_DURATION: Duration = Duration::from_secs(15);
 /// How long the link stays cut or whole, in milliseconds.
-const STEADY_MS: (u64, u64) = (100, 3_000);
+const FLAP_INTERVAL_MS: (u64, u64) = (100, 3_000);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let (one, other) = cluster.two();
-    let (least, most) = STEADY_MS;
-    let until = Instant::now() + FLAPPING;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let (one, other) = cluster.random_pair();
+    let (min, max) = FLAP_INTERVAL_MS;
+    let until = Instant::now() + FAULT_DURATION;
     while Instant::now() < until {
-        cluster.cut_link(one, other);
-        let cut = cluster.random.random_range(least..=most);
-        sleep(Duration::from_millis(cut)).await;
+        cluster.block_link(one, other);
+        let down_ms = cluster.rng.random_range(min..=max);
+        sleep(Duration::from_millis(down_ms)).await;
         cluster.heal();
-        let whole = cluster.random.random_range(least..=most);
-        sleep(Duration::from_millis(whole)).await;
+        let up_ms = cluster.rng.random_range(min..=max);
+        sleep(Duration::from_millis(up_ms)).await;
     }
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }

@@ -4,23 +4,23 @@ use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;
 
-use crate::cluster::conditions::Weather;
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::conditions::NetworkQuality;
+use crate::cluster::{Cluster, STABLE_AFTER};
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
-    let random = &mut cluster.random;
-    let storm = Weather {
-        latency_ms: (1, random.random_range(5..=20)),
-        loss: random.random_range(300..=3_000),
-        twice: 0,
-        overtaking: 0,
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
+    let rng = &mut cluster.rng;
+    let degraded = NetworkQuality {
+        latency_ms: (1, rng.random_range(5..=20)),
+        loss: rng.random_range(300..=3_000),
+        duplication: 0,
+        reordering: 0,
     };
-    cluster.set_weather(storm);
-    cluster.hold_ms(1_000..=6_000).await;
-    cluster.set_weather(cluster.setup.weather);
-    cluster.ready().await?;
-    cluster.rest().await?;
+    cluster.set_network_quality(degraded);
+    cluster.sleep_random_ms(1_000..=6_000).await;
+    cluster.set_network_quality(cluster.setup.network_quality);
+    cluster.wait_until_ready().await?;
+    cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps();
     ensure!(gaps == 0, "I1: {gaps} gaps were announced");
     Ok(())

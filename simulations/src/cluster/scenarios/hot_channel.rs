@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::smoke::nobody_noticed;
+use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
 /// How long clients publish before the join, and after it.
-const TRAFFIC: Duration = Duration::from_secs(2);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(2);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(TRAFFIC).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(TRAFFIC_DURATION).await;
     let first = cluster.setup.nodes;
     for node in first..first + 5 {
         cluster.start_node(node, true).await?;
     }
-    cluster.ready().await?;
-    sleep(TRAFFIC).await;
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+    cluster.wait_until_ready().await?;
+    sleep(TRAFFIC_DURATION).await;
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }

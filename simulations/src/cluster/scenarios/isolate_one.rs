@@ -4,17 +4,18 @@ use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;
 
-use crate::cluster::conditions::Cut;
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::conditions::Direction;
+use crate::cluster::{Cluster, STABLE_AFTER};
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
-    let one = cluster.random.random_range(0..cluster.setup.nodes);
-    let cut = [Cut::BothWays, Cut::Deaf, Cut::Mute][cluster.random.random_range(0..3)];
-    cluster.cut(&[one], cut);
-    cluster.hold_ms(500..=6_000).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
+    let isolated = cluster.rng.random_range(0..cluster.setup.nodes);
+    let direction =
+        [Direction::Both, Direction::Inbound, Direction::Outbound][cluster.rng.random_range(0..3)];
+    cluster.partition(&[isolated], direction);
+    cluster.sleep_random_ms(500..=6_000).await;
     cluster.heal();
-    cluster.rest().await?;
+    cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps();
     ensure!(gaps == 0, "I1: {gaps} gaps were announced");
     Ok(())

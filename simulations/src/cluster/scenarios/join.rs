@@ -4,21 +4,21 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::sleep;
 
-use super::smoke::nobody_noticed;
+use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
 /// How long clients publish before each join, and after the last.
-const TRAFFIC: Duration = Duration::from_secs(2);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(2);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let first = cluster.setup.nodes;
     for node in first..first + 2 {
-        sleep(TRAFFIC).await;
+        sleep(TRAFFIC_DURATION).await;
         cluster.start_node(node, true).await?;
-        cluster.ready().await?;
-        ensure!(!cluster.owned(node)?.is_empty(), "nothing moved: nothing was shown of it");
+        cluster.wait_until_ready().await?;
+        ensure!(!cluster.owned_slots(node)?.is_empty(), "nothing moved: nothing was shown of it");
     }
-    sleep(TRAFFIC).await;
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+    sleep(TRAFFIC_DURATION).await;
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }

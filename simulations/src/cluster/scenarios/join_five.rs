@@ -4,23 +4,23 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::sleep;
 
-use super::smoke::nobody_noticed;
+use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
 /// How long clients publish before the join, and after it.
-const TRAFFIC: Duration = Duration::from_secs(2);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(2);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(TRAFFIC).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(TRAFFIC_DURATION).await;
     let first = cluster.setup.nodes;
     for node in first..first + 5 {
         cluster.start_node(node, true).await?;
     }
-    cluster.ready().await?;
+    cluster.wait_until_ready().await?;
     for node in first..first + 5 {
-        ensure!(!cluster.owned(node)?.is_empty(), "nothing moved: nothing was shown of it");
+        ensure!(!cluster.owned_slots(node)?.is_empty(), "nothing moved: nothing was shown of it");
     }
-    sleep(TRAFFIC).await;
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+    sleep(TRAFFIC_DURATION).await;
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }

@@ -5,29 +5,29 @@ use std::time::Duration;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 const ROUNDS: usize = 3;
 /// How long a process may take to be started again, in milliseconds.
-const AWAY_MS: u64 = 700;
+const DOWNTIME_MS_MAX: u64 = 700;
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
-        let busy = cluster.random.random_range(1_000..=2_000);
-        sleep(Duration::from_millis(busy)).await;
-        let gateway = least_owner(cluster).await?;
+        let traffic_ms = cluster.rng.random_range(1_000..=2_000);
+        sleep(Duration::from_millis(traffic_ms)).await;
+        let gateway = node_with_fewest_channels(cluster).await?;
         cluster.kill(gateway)?;
-        let away = cluster.random.random_range(0..=AWAY_MS);
-        sleep(Duration::from_millis(away)).await;
+        let downtime_ms = cluster.rng.random_range(0..=DOWNTIME_MS_MAX);
+        sleep(Duration::from_millis(downtime_ms)).await;
         cluster.start_node(gateway, true).await?;
-        cluster.ready().await?;
+        cluster.wait_until_ready().await?;
     }
-    cluster.rest().await?;
-    nobody_lost_track(cluster)
+    cluster.quiesce().await?;
+    check_positions_recovered(cluster)
 }
 
-async fn least_owner(cluster: &Cluster) -> anyhow::Result<usize> {
+async fn node_with_fewest_channels(cluster: &Cluster) -> anyhow::Result<usize> {
     let mut owners = Vec::new();
     for channel in 0..cluster.setup.channels {
         owners.push(cluster.owner_of(cluster.setup.channel(channel).as_str()).await?);

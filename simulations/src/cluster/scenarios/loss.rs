@@ -7,23 +7,23 @@ use rand::Rng;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
-use crate::cluster::conditions::Weather;
+use crate::cluster::conditions::NetworkQuality;
 
 /// How long the weather lasts.
-const STORM: Duration = Duration::from_secs(10);
+const FAULT_DURATION: Duration = Duration::from_secs(10);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let random = &mut cluster.random;
-    let storm = Weather {
-        latency_ms: (1, random.random_range(5..=20)),
-        loss: random.random_range(50..=300),
-        twice: random.random_range(0..=200),
-        overtaking: random.random_range(0..=500),
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let rng = &mut cluster.rng;
+    let degraded = NetworkQuality {
+        latency_ms: (1, rng.random_range(5..=20)),
+        loss: rng.random_range(50..=300),
+        duplication: rng.random_range(0..=200),
+        reordering: rng.random_range(0..=500),
     };
-    cluster.set_weather(storm);
-    sleep(STORM).await;
-    cluster.set_weather(cluster.setup.weather);
-    cluster.rest().await?;
+    cluster.set_network_quality(degraded);
+    sleep(FAULT_DURATION).await;
+    cluster.set_network_quality(cluster.setup.network_quality);
+    cluster.quiesce().await?;
     let history = cluster.history.borrow();
     let (sent, acknowledged) = (history.sent.len(), history.acknowledged());
     ensure!(sent == acknowledged, "I1: {acknowledged} of {sent} publications are acknowledged");

@@ -6,30 +6,30 @@ use anyhow::ensure;
 use orbweb::config::Config;
 use tokio::time::sleep;
 
-use super::smoke::nobody_noticed;
+use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
-use crate::cluster::setup::name;
+use crate::cluster::setup::node_name;
 
 /// How long clients publish before each node comes.
-const TRAFFIC: Duration = Duration::from_secs(1);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(1);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let machine = cluster.setup.nodes;
-    let right = cluster.setup.config(machine, true);
-    let taken = name(0).parse()?;
-    let misfits = [
-        ("has slots", Config { slots: right.slots * 2, ..right.clone() }),
-        ("is named", Config { cluster: "another".to_owned(), ..right.clone() }),
-        ("is taken", Config { name: taken, ..right }),
+    let correct = cluster.setup.config(machine, true);
+    let used_name = node_name(0).parse()?;
+    let cases = [
+        ("has slots", Config { slots: correct.slots * 2, ..correct.clone() }),
+        ("is named", Config { cluster: "another".to_owned(), ..correct.clone() }),
+        ("is taken", Config { name: used_name, ..correct }),
     ];
-    for (words, misfit) in misfits {
-        sleep(TRAFFIC).await;
-        let why = cluster.turn_away(machine, misfit).await?;
-        ensure!(why.contains(words), "for {words:?} a node is told: {why}");
+    for (expected, config) in cases {
+        sleep(TRAFFIC_DURATION).await;
+        let reason = cluster.expect_rejection(machine, config).await?;
+        ensure!(reason.contains(expected), "for {expected:?} a node is told: {reason}");
     }
     cluster.start_node(machine, true).await?;
-    cluster.ready().await?;
-    ensure!(!cluster.owned(machine)?.is_empty(), "nothing moved: nothing was shown of it");
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+    cluster.wait_until_ready().await?;
+    ensure!(!cluster.owned_slots(machine)?.is_empty(), "nothing moved: nothing was shown of it");
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }

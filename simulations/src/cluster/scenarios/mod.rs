@@ -42,71 +42,74 @@ use orbweb::config::Partition;
 
 use super::Cluster;
 use super::plan::Plan;
-use crate::checkers::{contiguous, in_order, names, once, one_part};
+use crate::checkers::{contiguous, in_order, no_duplicates, positions, split_brain};
 use crate::scenario::Scenario;
 
 /// Plays a scenario and checks what was promised. The failure lists all that was broken.
-pub(super) async fn play(
+pub(super) async fn run_and_check(
     (scenario, plan): (Scenario, &Plan),
     cluster: &mut Cluster,
 ) -> anyhow::Result<()> {
     cluster.start().await?;
-    let mut verdicts = vec![run((scenario, plan), cluster).await];
-    let splits = scenario.splits() || plan.splits(cluster.setup.nodes);
+    let mut results = vec![dispatch((scenario, plan), cluster).await];
+    let may_partition = scenario.may_partition() || plan.may_partition(cluster.setup.nodes);
     let history = cluster.history.borrow();
-    verdicts.push(names::check_all(&history));
-    verdicts.push(contiguous::check(&history, splits));
-    verdicts.push(once::check(&history, splits));
-    if !splits {
-        verdicts.push(in_order::check(&history));
+    results.push(positions::check_all(&history));
+    results.push(contiguous::check(&history, may_partition));
+    results.push(no_duplicates::check(&history, may_partition));
+    if !may_partition {
+        results.push(in_order::check(&history));
     }
     if cluster.setup.partition == Partition::Majority {
-        verdicts.push(one_part::check(&cluster.story.marks(), cluster.setup.machines()));
+        results.push(split_brain::check(&cluster.event_log.events(), cluster.setup.machines()));
     }
-    let broken: Vec<String> =
-        verdicts.into_iter().filter_map(|v| Some(format!("{:#}", v.err()?))).collect();
-    ensure!(broken.is_empty(), "{}", broken.join("\n"));
+    let violations: Vec<String> =
+        results.into_iter().filter_map(|v| Some(format!("{:#}", v.err()?))).collect();
+    ensure!(violations.is_empty(), "{}", violations.join("\n"));
     Ok(())
 }
 
-async fn run((scenario, plan): (Scenario, &Plan), cluster: &mut Cluster) -> anyhow::Result<()> {
+async fn dispatch(
+    (scenario, plan): (Scenario, &Plan),
+    cluster: &mut Cluster,
+) -> anyhow::Result<()> {
     match scenario {
-        Scenario::Smoke => smoke::play(cluster).await,
-        Scenario::KillOwner => kill_owner::play(cluster).await,
-        Scenario::KillGateway => kill_gateway::play(cluster).await,
-        Scenario::KillClaimant => kill_claimant::play(cluster).await,
-        Scenario::RollingRestart => rolling_restart::play(cluster).await,
-        Scenario::KillLeaving => kill_leaving::play(cluster).await,
-        Scenario::Join => join::play(cluster).await,
-        Scenario::JoinFive => join_five::play(cluster).await,
-        Scenario::Fifty => fifty::play(cluster).await,
-        Scenario::ReconnectStorm => reconnect_storm::play(cluster).await,
-        Scenario::SlowClients => slow_clients::play(cluster).await,
-        Scenario::IsolateOne => isolate_one::play(cluster).await,
-        Scenario::OneWay => one_way::play(cluster).await,
-        Scenario::FlappingLink => flapping_link::play(cluster).await,
-        Scenario::SlowLink => slow_link::play(cluster).await,
-        Scenario::SplitHalves => split_halves::play(cluster).await,
-        Scenario::ThreeWay => three_way::play(cluster).await,
-        Scenario::Overflow => overflow::play(cluster).await,
-        Scenario::Aftermath => aftermath::play(cluster).await,
-        Scenario::Bridge => bridge::play(cluster).await,
-        Scenario::Loss => loss::play(cluster).await,
-        Scenario::HeavyLoss => heavy_loss::play(cluster).await,
-        Scenario::Disorder => disorder::play(cluster).await,
-        Scenario::Standstill => standstill::play(cluster).await,
-        Scenario::Pause => pause::play(cluster).await,
-        Scenario::Starvation => starvation::play(cluster).await,
-        Scenario::HotChannel => hot_channel::play(cluster).await,
-        Scenario::Records => records::play(cluster).await,
-        Scenario::Clocks => clocks::play(cluster).await,
-        Scenario::Strangers => strangers::play(cluster).await,
-        Scenario::Misfits => misfits::play(cluster).await,
-        Scenario::Upgrade => upgrade::play(cluster).await,
-        Scenario::OtherCopies => other_copies::play(cluster).await,
-        Scenario::Outage => outage::play(cluster).await,
-        Scenario::Disks => disks::play(cluster).await,
-        Scenario::Swarm => swarm::play(plan, cluster).await,
+        Scenario::Smoke => smoke::run(cluster).await,
+        Scenario::KillOwner => kill_owner::run(cluster).await,
+        Scenario::KillGateway => kill_gateway::run(cluster).await,
+        Scenario::KillClaimant => kill_claimant::run(cluster).await,
+        Scenario::RollingRestart => rolling_restart::run(cluster).await,
+        Scenario::KillLeaving => kill_leaving::run(cluster).await,
+        Scenario::Join => join::run(cluster).await,
+        Scenario::JoinFive => join_five::run(cluster).await,
+        Scenario::Fifty => fifty::run(cluster).await,
+        Scenario::ReconnectStorm => reconnect_storm::run(cluster).await,
+        Scenario::SlowClients => slow_clients::run(cluster).await,
+        Scenario::IsolateOne => isolate_one::run(cluster).await,
+        Scenario::OneWay => one_way::run(cluster).await,
+        Scenario::FlappingLink => flapping_link::run(cluster).await,
+        Scenario::SlowLink => slow_link::run(cluster).await,
+        Scenario::SplitHalves => split_halves::run(cluster).await,
+        Scenario::ThreeWay => three_way::run(cluster).await,
+        Scenario::Overflow => overflow::run(cluster).await,
+        Scenario::Aftermath => aftermath::run(cluster).await,
+        Scenario::Bridge => bridge::run(cluster).await,
+        Scenario::Loss => loss::run(cluster).await,
+        Scenario::HeavyLoss => heavy_loss::run(cluster).await,
+        Scenario::Disorder => disorder::run(cluster).await,
+        Scenario::Standstill => standstill::run(cluster).await,
+        Scenario::Pause => pause::run(cluster).await,
+        Scenario::Starvation => starvation::run(cluster).await,
+        Scenario::HotChannel => hot_channel::run(cluster).await,
+        Scenario::Records => records::run(cluster).await,
+        Scenario::Clocks => clocks::run(cluster).await,
+        Scenario::Strangers => strangers::run(cluster).await,
+        Scenario::Misfits => misfits::run(cluster).await,
+        Scenario::Upgrade => upgrade::run(cluster).await,
+        Scenario::OtherCopies => other_copies::run(cluster).await,
+        Scenario::Outage => outage::run(cluster).await,
+        Scenario::Disks => disks::run(cluster).await,
+        Scenario::Swarm => swarm::run(plan, cluster).await,
         Scenario::Moves
         | Scenario::Crashes
         | Scenario::Storms

@@ -3,21 +3,21 @@
 use rand::Rng;
 use tokio::time::sleep;
 
-use crate::cluster::conditions::Cut;
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::conditions::Direction;
+use crate::cluster::{Cluster, STABLE_AFTER};
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
-    let mut cuts = [Cut::Deaf, Cut::Mute];
-    if cluster.random.random_bool(0.5) {
-        cuts.reverse();
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
+    let mut directions = [Direction::Inbound, Direction::Outbound];
+    if cluster.rng.random_bool(0.5) {
+        directions.reverse();
     }
-    for cut in cuts {
-        let one = cluster.random.random_range(0..cluster.setup.nodes);
-        cluster.cut(&[one], cut);
-        cluster.hold_ms(1_000..=6_000).await;
+    for direction in directions {
+        let isolated = cluster.rng.random_range(0..cluster.setup.nodes);
+        cluster.partition(&[isolated], direction);
+        cluster.sleep_random_ms(1_000..=6_000).await;
         cluster.heal();
-        cluster.agree().await?;
+        cluster.wait_for_agreement().await?;
     }
-    cluster.rest().await
+    cluster.quiesce().await
 }

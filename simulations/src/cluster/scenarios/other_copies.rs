@@ -6,35 +6,35 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 /// The time between the end of a process and the start of the next of its name.
-const PAUSE: Duration = Duration::from_millis(300);
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (nodes, before) = (cluster.running(), cluster.setup.copies);
     // From 2 to 3, or from 3 to 2.
     let after = 5 - before;
     cluster.setup.copies = after;
     for node in nodes.iter().copied() {
         cluster.drain(node).await?;
-        sleep(PAUSE).await;
+        sleep(RESTART_DELAY).await;
         cluster.start_node(node, true).await?;
-        cluster.ready().await?;
+        cluster.wait_until_ready().await?;
         let expected = if Some(&node) == nodes.last() { after } else { before.min(after) };
         for node in cluster.running() {
-            let copies = cluster.facts(node)?.report().copies;
+            let copies = cluster.node_context(node)?.report().copies;
             ensure!(copies == Some(expected.into()), "{copies:?} copies, not {expected}");
         }
     }
     let refused = cluster.history.borrow().refused;
     ensure!(refused == 0, "{refused} publications were refused");
-    cluster.agree().await?;
+    cluster.wait_for_agreement().await?;
     for victim in nodes.into_iter().take(usize::from(after) - 1) {
         cluster.kill(victim)?;
     }
-    cluster.agree().await?;
-    cluster.rest().await?;
-    nobody_lost_track(cluster)
+    cluster.wait_for_agreement().await?;
+    cluster.quiesce().await?;
+    check_positions_recovered(cluster)
 }

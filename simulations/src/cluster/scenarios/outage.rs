@@ -11,96 +11,100 @@ use rand::Rng;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
-use crate::cluster::conditions::Cut;
-use crate::cluster::setup::name;
+use crate::cluster::conditions::Direction;
+use crate::cluster::setup::node_name;
 
 /// How all nodes go down.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    Stopped,
-    WithoutPower,
+enum Shutdown {
+    Graceful,
+    PowerLoss,
 }
 
 /// The most milliseconds between the first and the last node that is told to stop or started.
-const APART_MS: u64 = 1_000;
+const STAGGER_MS_MAX: u64 = 1_000;
 /// How much longer than nodes wait for each other one of them is cut off. The others serve for most of this time, and the
 /// clients of the one mustn't miss more than one answer carries.
-const LONGER: Duration = Duration::from_millis(3_500);
+const EXTRA_PARTITION_TIME: Duration = Duration::from_millis(3_500);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    for end in [End::Stopped, End::WithoutPower] {
-        let busy = cluster.random.random_range(1_000..=3_000);
-        sleep(Duration::from_millis(busy)).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    for shutdown in [Shutdown::Graceful, Shutdown::PowerLoss] {
+        let traffic_ms = cluster.rng.random_range(1_000..=3_000);
+        sleep(Duration::from_millis(traffic_ms)).await;
         let mut nodes = cluster.running();
-        let pause = APART_MS / nodes.len() as u64;
-        nodes.shuffle(&mut cluster.random);
-        let mut leaving = Vec::new();
+        let delay_ms = STAGGER_MS_MAX / nodes.len() as u64;
+        nodes.shuffle(&mut cluster.rng);
+        let mut draining = Vec::new();
         for node in &nodes {
-            if end == End::WithoutPower {
+            if shutdown == Shutdown::PowerLoss {
                 cluster.kill(*node)?;
                 continue;
             }
-            leaving.push(cluster.begin_drain(*node)?);
-            breathe(cluster, pause).await;
+            draining.push(cluster.begin_drain(*node)?);
+            random_delay(cluster, delay_ms).await;
         }
-        for leaving in leaving {
-            cluster.end_drain(leaving).await?;
+        for draining in draining {
+            cluster.finish_drain(draining).await?;
         }
-        let down = cluster.random.random_range(300..=60_000);
-        sleep(Duration::from_millis(down)).await;
-        nodes.shuffle(&mut cluster.random);
+        let downtime_ms = cluster.rng.random_range(300..=60_000);
+        sleep(Duration::from_millis(downtime_ms)).await;
+        nodes.shuffle(&mut cluster.rng);
         for node in nodes {
             cluster.start_node(node, true).await?;
-            breathe(cluster, pause).await;
+            random_delay(cluster, delay_ms).await;
         }
-        cluster.ready().await?;
+        cluster.wait_until_ready().await?;
     }
     stop_in_turn(cluster).await?;
-    leave_one_out(cluster).await?;
-    cluster.rest().await?;
-    nobody_lost_track(cluster)
+    restart_with_one_isolated(cluster).await?;
+    cluster.quiesce().await?;
+    check_positions_recovered(cluster)
 }
 
 /// Nodes are stopped one after the other until there are as many as copies. These lose their power. When all are back, the
 /// disks of the others have what was there when each of them left.
 async fn stop_in_turn(cluster: &mut Cluster) -> anyhow::Result<()> {
     let mut nodes = cluster.running();
-    nodes.shuffle(&mut cluster.random);
+    nodes.shuffle(&mut cluster.rng);
     let last = nodes.split_off(nodes.len() - usize::from(cluster.setup.copies));
     for node in &nodes {
         cluster.drain(*node).await?;
-        breathe(cluster, APART_MS).await;
+        random_delay(cluster, STAGGER_MS_MAX).await;
     }
     last.iter().try_for_each(|node| cluster.kill(*node))?;
     for node in nodes.into_iter().chain(last) {
         cluster.start_node(node, true).await?;
-        breathe(cluster, APART_MS).await;
+        random_delay(cluster, STAGGER_MS_MAX).await;
     }
-    cluster.ready().await
+    cluster.wait_until_ready().await
 }
 
 /// All lose their power. When they come back, one can't reach the others. These go on without it after a while, and it
 /// doesn't serve with what its disk has, though nobody told it to join a cluster.
-async fn leave_one_out(cluster: &mut Cluster) -> anyhow::Result<()> {
+async fn restart_with_one_isolated(cluster: &mut Cluster) -> anyhow::Result<()> {
     let nodes = cluster.running();
-    let one = nodes[cluster.random.random_range(0..nodes.len())];
+    let isolated = nodes[cluster.rng.random_range(0..nodes.len())];
     nodes.iter().try_for_each(|node| cluster.kill(*node))?;
-    cluster.cut(&[one], Cut::BothWays);
+    cluster.partition(&[isolated], Direction::Both);
     for node in &nodes {
-        cluster.start_node(*node, *node != one).await?;
+        cluster.start_node(*node, *node != isolated).await?;
     }
-    sleep(Config::default().data_wait + LONGER).await;
+    sleep(Config::default().data_wait + EXTRA_PARTITION_TIME).await;
     for node in nodes {
-        let serves = cluster.facts(node)?.report().serving != ServingState::No;
-        ensure!(serves == (node != one), "I14: {} serves: {serves}; {one} is cut off", name(node));
+        let serves = cluster.node_context(node)?.report().serving != ServingState::No;
+        ensure!(
+            serves == (node != isolated),
+            "I14: {} serves: {serves}; {isolated} is cut off",
+            node_name(node)
+        );
     }
     cluster.heal();
-    cluster.ready().await
+    cluster.wait_until_ready().await
 }
 
-async fn breathe(cluster: &mut Cluster, most_ms: u64) {
-    let pause = cluster.random.random_range(0..=most_ms);
-    sleep(Duration::from_millis(pause)).await;
+async fn random_delay(cluster: &mut Cluster, max_ms: u64) {
+    let delay_ms = cluster.rng.random_range(0..=max_ms);
+    sleep(Duration::from_millis(delay_ms)).await;
 }

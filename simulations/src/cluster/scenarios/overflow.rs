@@ -5,18 +5,18 @@ use anyhow::ensure;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
-use crate::cluster::conditions::Cut;
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::conditions::Direction;
+use crate::cluster::{Cluster, STABLE_AFTER};
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
     let mut nodes = cluster.running();
-    nodes.shuffle(&mut cluster.random);
-    cluster.cut(&nodes[..nodes.len() / 2], Cut::BothWays);
-    cluster.hold_ms(4_000..=8_000).await;
+    nodes.shuffle(&mut cluster.rng);
+    cluster.partition(&nodes[..nodes.len() / 2], Direction::Both);
+    cluster.sleep_random_ms(4_000..=8_000).await;
     let before = cluster.history.borrow().gaps();
     cluster.heal();
-    cluster.rest().await?;
+    cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps() - before;
     ensure!(gaps > 0, "nothing was gone when the two met");
     Ok(())

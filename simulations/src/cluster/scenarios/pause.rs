@@ -6,51 +6,56 @@ use rand::Rng;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::{Cluster, STABLE_AFTER};
 
 #[derive(Clone, Copy)]
 enum Role {
     Owner,
-    Heir,
+    Successor,
     Gateway,
 }
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let (mut roles, mut done) = ([Role::Owner, Role::Heir, Role::Gateway], Vec::new());
-    roles.shuffle(&mut cluster.random);
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let (mut roles, mut already_paused) =
+        ([Role::Owner, Role::Successor, Role::Gateway], Vec::new());
+    roles.shuffle(&mut cluster.rng);
     for role in roles {
-        sleep(SETTLED).await;
-        let Some(node) = pick(role, &done, cluster).await? else { continue };
-        done.push(node);
-        cluster.stop(node);
-        cluster.hold_ms(100..=6_000).await;
+        sleep(STABLE_AFTER).await;
+        let Some(node) = pick(role, &already_paused, cluster).await? else { continue };
+        already_paused.push(node);
+        cluster.pause(node);
+        cluster.sleep_random_ms(100..=6_000).await;
         cluster.heal();
-        cluster.agree().await?;
+        cluster.wait_for_agreement().await?;
     }
-    ensure!(done.len() > 1, "hardly anybody was stopped: nothing was shown of it");
-    cluster.rest().await?;
+    ensure!(already_paused.len() > 1, "hardly anybody was stopped: nothing was shown of it");
+    cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps();
     ensure!(gaps == 0, "I1: {gaps} gaps were announced");
     Ok(())
 }
 
 /// A node that has this role for some channel and isn't in `done`.
-async fn pick(role: Role, done: &[usize], cluster: &mut Cluster) -> anyhow::Result<Option<usize>> {
-    let first = cluster.random.random_range(0..cluster.setup.channels);
+async fn pick(
+    role: Role,
+    already_paused: &[usize],
+    cluster: &mut Cluster,
+) -> anyhow::Result<Option<usize>> {
+    let first = cluster.rng.random_range(0..cluster.setup.channels);
     for number in first..first + cluster.setup.channels {
         let channel = cluster.setup.channel(number);
-        let (owner, heir) = cluster.owner_and_heir_of(channel.as_str()).await?;
+        let (owner, successor) = cluster.owner_and_successor_of(channel.as_str()).await?;
         let node = match role {
             Role::Owner => owner,
-            Role::Heir => heir,
+            Role::Successor => successor,
             // Clients are spread over all nodes.
             Role::Gateway => {
                 let others =
-                    cluster.running().into_iter().filter(|node| ![owner, heir].contains(node));
-                others.into_iter().find(|node| !done.contains(node)).unwrap_or(owner)
+                    cluster.running().into_iter().filter(|node| ![owner, successor].contains(node));
+                others.into_iter().find(|node| !already_paused.contains(node)).unwrap_or(owner)
             }
         };
-        if !done.contains(&node) {
+        if !already_paused.contains(&node) {
             return Ok(Some(node));
         }
     }

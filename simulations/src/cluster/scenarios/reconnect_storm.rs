@@ -6,25 +6,25 @@ use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 const ROUNDS: u64 = 3;
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
-        let busy = cluster.random.random_range(1_000..=3_000);
-        sleep(Duration::from_millis(busy)).await;
-        let half_open = cluster.random.random_bool(0.5);
-        cluster.cut_clients(half_open);
+        let traffic_ms = cluster.rng.random_range(1_000..=3_000);
+        sleep(Duration::from_millis(traffic_ms)).await;
+        let half_open = cluster.rng.random_bool(0.5);
+        cluster.sever_clients(half_open);
     }
-    cluster.rest().await?;
+    cluster.quiesce().await?;
     let (connections, refused) = {
         let history = cluster.history.borrow();
         (history.connections, history.refused)
     };
-    let least = cluster.setup.clients as u64 * (1 + ROUNDS);
-    ensure!(connections >= least / 2, "{connections} connections: nothing was shown of storms");
+    let expected = cluster.setup.clients as u64 * (1 + ROUNDS);
+    ensure!(connections >= expected / 2, "{connections} connections: nothing was shown of storms");
     ensure!(refused == 0, "{refused} publications were refused");
-    nobody_lost_track(cluster)
+    check_positions_recovered(cluster)
 }

@@ -6,49 +6,55 @@ use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 use crate::cluster::setup::inbox;
 
 const ROUNDS: usize = 4;
 /// How long a process may take to be started again at once, in milliseconds.
-const AWAY_MS: u64 = 700;
+const DOWNTIME_MS_MAX: u64 = 700;
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let users: Vec<String> =
         (0..cluster.setup.clients).filter_map(|c| cluster.setup.user(c)).collect();
     for _ in 0..ROUNDS {
-        let busy = cluster.random.random_range(1_000..=2_000);
-        sleep(Duration::from_millis(busy)).await;
-        let user = &users[cluster.random.random_range(0..users.len())];
+        let traffic_ms = cluster.rng.random_range(1_000..=2_000);
+        sleep(Duration::from_millis(traffic_ms)).await;
+        let user = &users[cluster.rng.random_range(0..users.len())];
         let owner = cluster.owner_of(inbox(user).as_str()).await?;
-        goes_and_returns(owner, cluster, |_| {}).await?;
+        restart_node(owner, cluster, |_| {}).await?;
     }
-    cluster.rest().await?;
-    let set = cluster.history.borrow().kept.values().filter(|kept| kept.last().is_some()).count();
-    ensure!(set > 0, "no attribute was set: nothing was shown of it");
-    nobody_lost_track(cluster)
+    cluster.quiesce().await?;
+    let attributes_set = cluster
+        .history
+        .borrow()
+        .attributes
+        .values()
+        .filter(|attribute| attribute.last_acknowledged().is_some())
+        .count();
+    ensure!(attributes_set > 0, "no attribute was set: nothing was shown of it");
+    check_positions_recovered(cluster)
 }
 
 /// A node loses its power or leaves, something happens to its machine, and it comes back at once or after
 /// repair.
-pub(super) async fn goes_and_returns(
+pub(super) async fn restart_node(
     node: usize,
     cluster: &mut Cluster,
-    meanwhile: impl FnOnce(&mut Cluster),
+    while_down: impl FnOnce(&mut Cluster),
 ) -> anyhow::Result<()> {
-    if cluster.random.random_bool(0.3) {
+    if cluster.rng.random_bool(0.3) {
         cluster.drain(node).await?;
     } else {
         cluster.kill(node)?;
     }
-    meanwhile(cluster);
-    if cluster.random.random_bool(0.5) {
-        cluster.agree().await?;
+    while_down(cluster);
+    if cluster.rng.random_bool(0.5) {
+        cluster.wait_for_agreement().await?;
     } else {
-        let away = cluster.random.random_range(0..=AWAY_MS);
-        sleep(Duration::from_millis(away)).await;
+        let downtime_ms = cluster.rng.random_range(0..=DOWNTIME_MS_MAX);
+        sleep(Duration::from_millis(downtime_ms)).await;
     }
     cluster.start_node(node, true).await?;
-    cluster.ready().await
+    cluster.wait_until_ready().await
 }

@@ -5,21 +5,21 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 /// The time between the end of a process and the start of the next of its name.
-const PAUSE: Duration = Duration::from_millis(300);
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for node in cluster.running() {
         cluster.drain(node).await?;
-        sleep(PAUSE).await;
+        sleep(RESTART_DELAY).await;
         cluster.start_node(node, true).await?;
-        cluster.ready().await?;
+        cluster.wait_until_ready().await?;
     }
-    cluster.rest().await?;
+    cluster.quiesce().await?;
     let refused = cluster.history.borrow().refused;
     ensure!(refused == 0, "{refused} publications were refused");
-    nobody_lost_track(cluster)
+    check_positions_recovered(cluster)
 }

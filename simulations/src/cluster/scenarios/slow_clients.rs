@@ -7,22 +7,22 @@ use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 const ROUNDS: u64 = 2;
 /// How long they stand still: until more waits than a node keeps for them, and longer.
-const STILL_MS: (u64, u64) = (3_000, 6_000);
+const STALL_MS: (u64, u64) = (3_000, 6_000);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
-        let busy = cluster.random.random_range(500..=1_500);
-        sleep(Duration::from_millis(busy)).await;
-        cluster.still_clients();
-        cluster.hold_ms(STILL_MS.0..=STILL_MS.1).await;
-        cluster.wake_clients();
+        let traffic_ms = cluster.rng.random_range(500..=1_500);
+        sleep(Duration::from_millis(traffic_ms)).await;
+        cluster.stall_clients();
+        cluster.sleep_random_ms(STALL_MS.0..=STALL_MS.1).await;
+        cluster.resume_clients();
     }
-    cluster.rest().await?;
+    cluster.quiesce().await?;
     let (closed, refused) = {
         let history = cluster.history.borrow();
         (history.closed, history.refused)
@@ -30,5 +30,5 @@ pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
     // Nothing else ends connections here.
     ensure!(closed > 0, "nobody was too slow: nothing was shown of it");
     ensure!(refused == 0, "{refused} publications were refused");
-    nobody_lost_track(cluster)
+    check_positions_recovered(cluster)
 }

@@ -5,27 +5,27 @@ use std::time::Duration;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::smoke::nobody_noticed;
+use super::smoke::check_clients_unaffected;
 use crate::cluster::Cluster;
 
 /// How long the link is slow before and after each move.
-const STEADY: Duration = Duration::from_secs(3);
+const PHASE_DURATION: Duration = Duration::from_secs(3);
 /// How much longer each way takes, in milliseconds.
-const MORE_MS: (u64, u64) = (30, 400);
+const EXTRA_LATENCY_MS: (u64, u64) = (30, 400);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let (one, other) = cluster.two();
-    let (least, most) = MORE_MS;
-    let more = cluster.random.random_range(least..=most);
-    cluster.slow_link(one, other, more);
-    sleep(STEADY).await;
-    let guest = cluster.setup.nodes;
-    cluster.start_node(guest, true).await?;
-    cluster.ready().await?;
-    sleep(STEADY).await;
-    cluster.drain(guest).await?;
-    sleep(STEADY).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let (one, other) = cluster.random_pair();
+    let (min, max) = EXTRA_LATENCY_MS;
+    let extra_ms = cluster.rng.random_range(min..=max);
+    cluster.slow_link(one, other, extra_ms);
+    sleep(PHASE_DURATION).await;
+    let extra_node = cluster.setup.nodes;
+    cluster.start_node(extra_node, true).await?;
+    cluster.wait_until_ready().await?;
+    sleep(PHASE_DURATION).await;
+    cluster.drain(extra_node).await?;
+    sleep(PHASE_DURATION).await;
     cluster.heal();
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }

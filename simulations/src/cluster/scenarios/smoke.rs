@@ -7,16 +7,16 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 
 /// How long clients publish.
-const TRAFFIC: Duration = Duration::from_secs(10);
+const TRAFFIC_DURATION: Duration = Duration::from_secs(10);
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(TRAFFIC).await;
-    cluster.rest().await?;
-    nobody_noticed(cluster)
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(TRAFFIC_DURATION).await;
+    cluster.quiesce().await?;
+    check_clients_unaffected(cluster)
 }
 
 /// Checks that everything was acknowledged, and that no client lost a connection or was told of a gap.
-pub(super) fn nobody_noticed(cluster: &Cluster) -> anyhow::Result<()> {
+pub(super) fn check_clients_unaffected(cluster: &Cluster) -> anyhow::Result<()> {
     let history = cluster.history.borrow();
     let (sent, acknowledged) = (history.sent.len(), history.acknowledged());
     ensure!(sent == acknowledged, "I1: {acknowledged} of {sent} publications are acknowledged");

@@ -5,17 +5,17 @@ use rand::Rng;
 use tokio::time::sleep;
 
 use crate::cluster::conditions::Conditions;
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::{Cluster, STABLE_AFTER};
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
-    let one = cluster.random.random_range(0..cluster.setup.nodes);
-    let mut still = Conditions::fair(cluster.setup.weather);
-    still.still.insert(one);
-    cluster.set_conditions(still);
-    cluster.hold_ms(200..=6_000).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
+    let stalled_node = cluster.rng.random_range(0..cluster.setup.nodes);
+    let mut conditions = Conditions::without_faults(cluster.setup.network_quality);
+    conditions.stalled.insert(stalled_node);
+    cluster.set_conditions(conditions);
+    cluster.sleep_random_ms(200..=6_000).await;
     cluster.heal();
-    cluster.rest().await?;
+    cluster.quiesce().await?;
     let gaps = cluster.history.borrow().gaps();
     ensure!(gaps == 0, "I1: {gaps} gaps were announced");
     Ok(())

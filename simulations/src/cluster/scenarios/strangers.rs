@@ -7,31 +7,34 @@ use anyhow::ensure;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::kill_owner::nobody_lost_track;
+use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 const ROUNDS: usize = 2;
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    for machine in cluster.setup.strangers() {
-        cluster.start_stranger(machine).await?;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    for machine in cluster.setup.foreign_machines() {
+        cluster.start_foreign_node(machine).await?;
     }
-    cluster.keep_apart().await?;
+    cluster.wait_for_separate_clusters().await?;
     for _ in 0..ROUNDS {
-        let busy = cluster.random.random_range(1_000..=2_000);
-        sleep(Duration::from_millis(busy)).await;
-        let owner = cluster.some_owner().await?;
-        let stranger = cluster.random.random_range(cluster.setup.strangers());
+        let traffic_ms = cluster.rng.random_range(1_000..=2_000);
+        sleep(Duration::from_millis(traffic_ms)).await;
+        let owner = cluster.random_owner().await?;
+        let foreign_node = cluster.rng.random_range(cluster.setup.foreign_machines());
         cluster.kill(owner)?;
-        cluster.kill_stranger(stranger)?;
-        cluster.agree().await?;
-        cluster.start_stranger(stranger).await?;
+        cluster.kill_foreign_node(foreign_node)?;
+        cluster.wait_for_agreement().await?;
+        cluster.start_foreign_node(foreign_node).await?;
         cluster.start_node(owner, true).await?;
-        cluster.ready().await?;
-        cluster.keep_apart().await?;
+        cluster.wait_until_ready().await?;
+        cluster.wait_for_separate_clusters().await?;
     }
-    cluster.rest().await?;
-    cluster.keep_apart().await?;
-    ensure!(cluster.have_met(), "the clusters never met: nothing was shown of it");
-    nobody_lost_track(cluster)
+    cluster.quiesce().await?;
+    cluster.wait_for_separate_clusters().await?;
+    ensure!(
+        cluster.clusters_exchanged_datagrams(),
+        "the clusters never met: nothing was shown of it"
+    );
+    check_positions_recovered(cluster)
 }

@@ -8,43 +8,45 @@ use rand::Rng;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::conditions::Conditions;
-use crate::cluster::disks::Harm;
-use crate::cluster::plan::{self, Class, Part, Plan, Step};
-use crate::cluster::story::Mark;
-use crate::cluster::{Cluster, Leaving, SETTLED};
+use crate::cluster::disks::DiskDamage;
+use crate::cluster::event_log::RunEvent;
+use crate::cluster::plan::{self, FaultClass, Plan, PlannedFault, Step};
+use crate::cluster::{Cluster, DrainingNode, STABLE_AFTER};
 
 /// The time between two looks for nodes that have left.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The most milliseconds between the first and the last node that is back after a power loss.
-const APART_MS: u64 = 1_000;
+const STAGGER_MS_MAX: u64 = 1_000;
 
-pub(super) async fn play(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()> {
-    let mut parted = 0;
+pub(super) async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()> {
+    let mut partitions = 0;
     for steps in plan.rounds() {
         if plan.needs_disks() {
             cluster.back_up_disks();
         }
-        let splits = plan::splits(&steps, cluster.setup.nodes);
+        let may_partition = plan::may_partition(&steps, cluster.setup.nodes);
         // After a power loss, nodes would wait for one that left shortly before.
-        if splits || loses_power(&steps) {
-            sleep(SETTLED).await;
+        if may_partition || loses_power(&steps) {
+            sleep(STABLE_AFTER).await;
         }
-        Round { began: Instant::now(), steps: &steps, away: Vec::new(), cluster }.play().await?;
-        let cuts = steps.iter().filter(|step| step.part.cuts_off()).count();
-        parted += cuts.max(usize::from(splits));
-        let moves = steps.iter().any(|step| step.part.moves());
+        Round { started_at: Instant::now(), steps: &steps, down: Vec::new(), cluster }
+            .run()
+            .await?;
+        let isolations = steps.iter().filter(|step| step.fault.isolates_nodes()).count();
+        partitions += isolations.max(usize::from(may_partition));
+        let needs_replication = steps.iter().any(|step| step.fault.needs_replication());
         // A node that starts again gets copies first.
-        if !moves {
-            cluster.agree().await?;
+        if !needs_replication {
+            cluster.wait_for_agreement().await?;
         }
         // A node that has left the view again within a minute is let in later each time.
-        if moves || (splits && parted > 1) {
-            cluster.ready().await?;
+        if needs_replication || (may_partition && partitions > 1) {
+            cluster.wait_until_ready().await?;
         }
-        send_guests_away(cluster).await?;
+        drain_extra_nodes(cluster).await?;
     }
-    cluster.rest().await?;
-    if !plan.splits(cluster.setup.nodes) {
+    cluster.quiesce().await?;
+    if !plan.may_partition(cluster.setup.nodes) {
         let gaps = cluster.history.borrow().gaps();
         ensure!(gaps == 0, "I1: {gaps} gaps were announced");
     }
@@ -53,122 +55,128 @@ pub(super) async fn play(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<(
 
 /// Whether all nodes lose their power in a round.
 fn loses_power(round: &[&Step]) -> bool {
-    round.iter().any(|step| step.part.class() == Class::PowerLoss)
+    round.iter().any(|step| step.fault.class() == FaultClass::PowerLoss)
 }
 
 /// Lets nodes leave that were to do so while they had no power.
-async fn send_guests_away(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let guests = cluster.running().into_iter().filter(|node| *node >= cluster.setup.nodes);
-    let guests: Vec<usize> = guests.collect();
-    for guest in &guests {
-        cluster.drain(*guest).await?;
+async fn drain_extra_nodes(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let extra_nodes = cluster.running().into_iter().filter(|node| *node >= cluster.setup.nodes);
+    let extra_nodes: Vec<usize> = extra_nodes.collect();
+    for node in &extra_nodes {
+        cluster.drain(*node).await?;
     }
-    if guests.is_empty() { Ok(()) } else { cluster.ready().await }
+    if extra_nodes.is_empty() { Ok(()) } else { cluster.wait_until_ready().await }
 }
 
 struct Round<'a> {
     cluster: &'a mut Cluster,
-    began: Instant,
+    started_at: Instant,
     steps: &'a [&'a Step],
-    away: Vec<Away>,
+    down: Vec<DownNode>,
 }
 
 /// A node that leaves or is gone.
-struct Away {
+struct DownNode {
     node: usize,
-    leaving: Option<Leaving>,
+    draining: Option<DrainingNode>,
     /// When the node must be back, if ever.
-    back_at: Option<Instant>,
+    restart_at: Option<Instant>,
 }
 
 impl Round<'_> {
-    async fn play(mut self) -> anyhow::Result<()> {
+    async fn run(mut self) -> anyhow::Result<()> {
         let steps = self.steps;
-        for at_ms in self.moments() {
+        for at_ms in self.event_times() {
             self.wait_until(self.at(at_ms)).await?;
             for step in steps.iter().filter(|step| step.at_ms == at_ms) {
-                self.cluster.trace.tell(format_args!("step {step}"));
-                self.cluster.story.tell(Mark::Began(step.number, step.part.to_string()));
-                self.begin(step).await?;
+                self.cluster.trace.log(format_args!("step {step}"));
+                self.cluster
+                    .event_log
+                    .record(RunEvent::StepStarted(step.number, step.fault.to_string()));
+                self.start_step(step).await?;
             }
-            for step in steps.iter().filter(|step| step.ends_ms() == at_ms) {
-                self.cluster.trace.tell(format_args!("step {} is over", step.number));
-                self.cluster.story.tell(Mark::Over(step.number));
-                self.end(step)?;
+            for step in steps.iter().filter(|step| step.end_ms() == at_ms) {
+                self.cluster.trace.log(format_args!("step {} is over", step.number));
+                self.cluster.event_log.record(RunEvent::StepFinished(step.number));
+                self.finish_step(step)?;
             }
             self.cluster.set_conditions(self.conditions(at_ms));
         }
-        for away in std::mem::take(&mut self.away) {
-            if let Some(leaving) = away.leaving {
-                self.cluster.end_drain(leaving).await?;
+        for down in std::mem::take(&mut self.down) {
+            if let Some(draining) = down.draining {
+                self.cluster.finish_drain(draining).await?;
             }
-            if away.back_at.is_some() {
-                self.cluster.start_node(away.node, true).await?;
+            if down.restart_at.is_some() {
+                self.cluster.start_node(down.node, true).await?;
             }
         }
         Ok(())
     }
 
     /// When something happens, in milliseconds since the round began.
-    fn moments(&self) -> BTreeSet<u64> {
+    fn event_times(&self) -> BTreeSet<u64> {
         let steps = self.steps.iter();
-        let ends = steps.clone().map(|step| step.ends_ms());
+        let ends = steps.clone().map(|step| step.end_ms());
         let changes = steps.flat_map(|step| {
-            let every_ms = step.part.changes_every_ms().unwrap_or(step.lasts_ms);
-            (step.at_ms..step.ends_ms()).step_by(every_ms.max(1) as usize)
+            let interval_ms = step.fault.toggle_interval_ms().unwrap_or(step.duration_ms);
+            (step.at_ms..step.end_ms()).step_by(interval_ms.max(1) as usize)
         });
         changes.chain(ends).collect()
     }
 
     fn at(&self, at_ms: u64) -> Instant {
-        self.began + Duration::from_millis(at_ms)
+        self.started_at + Duration::from_millis(at_ms)
     }
 
     async fn wait_until(&mut self, at: Instant) -> anyhow::Result<()> {
         loop {
-            self.bring_back().await?;
+            self.restart_due_nodes().await?;
             if Instant::now() >= at {
                 return Ok(());
             }
-            sleep_until(at.min(Instant::now() + LOOK_EVERY)).await;
+            sleep_until(at.min(Instant::now() + POLL_INTERVAL)).await;
         }
     }
 
     /// Starts the nodes again that have left and whose time has come.
-    async fn bring_back(&mut self) -> anyhow::Result<()> {
-        for mut away in std::mem::take(&mut self.away) {
-            if let Some(leaving) = away.leaving.take_if(|leaving| leaving.is_over()) {
-                self.cluster.end_drain(leaving).await?;
+    async fn restart_due_nodes(&mut self) -> anyhow::Result<()> {
+        for mut down in std::mem::take(&mut self.down) {
+            if let Some(draining) = down.draining.take_if(|draining| draining.is_finished()) {
+                self.cluster.finish_drain(draining).await?;
             }
-            match (&away.leaving, away.back_at) {
+            match (&down.draining, down.restart_at) {
                 (None, None) => {}
                 (None, Some(at)) if at <= Instant::now() => {
-                    self.cluster.start_node(away.node, true).await?;
+                    self.cluster.start_node(down.node, true).await?;
                 }
-                _ => self.away.push(away),
+                _ => self.down.push(down),
             }
         }
         Ok(())
     }
 
-    async fn begin(&mut self, step: &Step) -> anyhow::Result<()> {
-        let back_at = Some(self.at(step.ends_ms()));
-        match step.part {
-            Part::Kill(node) | Part::Drain(node) if !self.cluster.running().contains(&node) => {
+    async fn start_step(&mut self, step: &Step) -> anyhow::Result<()> {
+        let restart_at = Some(self.at(step.end_ms()));
+        match step.fault {
+            PlannedFault::Kill(node) | PlannedFault::Drain(node)
+                if !self.cluster.running().contains(&node) =>
+            {
                 self.cluster.note("it has no power anyway");
             }
-            Part::PowerLoss { harmed } => self.lose_power(harmed, self.at(step.ends_ms()))?,
-            Part::Disk(node, fault) => self.cluster.set_disk_fault(node, Some(fault)),
-            Part::Kill(node) => {
+            PlannedFault::PowerLoss { damaged } => {
+                self.lose_power(damaged, self.at(step.end_ms()))?
+            }
+            PlannedFault::Disk(node, fault) => self.cluster.set_disk_fault(node, Some(fault)),
+            PlannedFault::Kill(node) => {
                 self.cluster.kill(node)?;
-                self.away.push(Away { node, leaving: None, back_at });
+                self.down.push(DownNode { node, draining: None, restart_at });
             }
-            Part::Drain(node) => {
-                let leaving = Some(self.cluster.begin_drain(node)?);
-                self.away.push(Away { node, leaving, back_at });
+            PlannedFault::Drain(node) => {
+                let draining = Some(self.cluster.begin_drain(node)?);
+                self.down.push(DownNode { node, draining, restart_at });
             }
-            Part::Join(node) => self.cluster.start_node(node, true).await?,
-            Part::CutClients { half_open } => self.cluster.cut_clients(half_open),
+            PlannedFault::Join(node) => self.cluster.start_node(node, true).await?,
+            PlannedFault::SeverClients { half_open } => self.cluster.sever_clients(half_open),
             _ => {}
         }
         Ok(())
@@ -176,31 +184,35 @@ impl Round<'_> {
 
     /// All machines are without power until some time. Then new processes start, also where one was about to leave:
     /// its disk may have what others lack.
-    fn lose_power(&mut self, harmed: Option<(usize, Harm)>, until: Instant) -> anyhow::Result<()> {
-        for away in &mut self.away {
-            if let Some(leaving) = away.leaving.take() {
-                self.cluster.kill_leaving(&leaving);
+    fn lose_power(
+        &mut self,
+        damaged: Option<(usize, DiskDamage)>,
+        until: Instant,
+    ) -> anyhow::Result<()> {
+        for down in &mut self.down {
+            if let Some(draining) = down.draining.take() {
+                self.cluster.kill_draining(&draining);
             }
-            away.back_at = away.back_at.max(Some(until));
+            down.restart_at = down.restart_at.max(Some(until));
         }
         for node in self.cluster.running() {
             self.cluster.kill(node)?;
-            let later = Duration::from_millis(self.cluster.random.random_range(0..=APART_MS));
-            self.away.push(Away { node, leaving: None, back_at: Some(until + later) });
+            let delay = Duration::from_millis(self.cluster.rng.random_range(0..=STAGGER_MS_MAX));
+            self.down.push(DownNode { node, draining: None, restart_at: Some(until + delay) });
         }
-        harmed.into_iter().for_each(|(node, harm)| self.cluster.harm_disk(node, harm));
+        damaged.into_iter().for_each(|(node, damage)| self.cluster.damage_disk(node, damage));
         Ok(())
     }
 
-    fn end(&mut self, step: &Step) -> anyhow::Result<()> {
-        if let Part::Disk(node, _) = step.part {
+    fn finish_step(&mut self, step: &Step) -> anyhow::Result<()> {
+        if let PlannedFault::Disk(node, _) = step.fault {
             self.cluster.set_disk_fault(node, None);
         }
-        if let Part::Join(node) = step.part
+        if let PlannedFault::Join(node) = step.fault
             && !loses_power(self.steps)
         {
-            let leaving = Some(self.cluster.begin_drain(node)?);
-            self.away.push(Away { node, leaving, back_at: None });
+            let draining = Some(self.cluster.begin_drain(node)?);
+            self.down.push(DownNode { node, draining, restart_at: None });
         }
         Ok(())
     }
@@ -208,9 +220,9 @@ impl Round<'_> {
     /// The conditions of the network at a time, by all steps that last then.
     fn conditions(&self, at_ms: u64) -> Conditions {
         let setup = &self.cluster.setup;
-        let mut conditions = Conditions::fair(setup.weather);
-        for step in self.steps.iter().filter(|s| s.at_ms <= at_ms && at_ms < s.ends_ms()) {
-            step.part.worsen(at_ms - step.at_ms, setup.machines(), &mut conditions);
+        let mut conditions = Conditions::without_faults(setup.network_quality);
+        for step in self.steps.iter().filter(|s| s.at_ms <= at_ms && at_ms < s.end_ms()) {
+            step.fault.apply(at_ms - step.at_ms, setup.machines(), &mut conditions);
         }
         conditions
     }

@@ -3,20 +3,20 @@
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
-use crate::cluster::conditions::Cut;
-use crate::cluster::{Cluster, SETTLED};
+use crate::cluster::conditions::Direction;
+use crate::cluster::{Cluster, STABLE_AFTER};
 
 /// How many nodes each part has, except the last.
-const PART: usize = 2;
+const SIDE_SIZE: usize = 2;
 
-pub(super) async fn play(cluster: &mut Cluster) -> anyhow::Result<()> {
-    sleep(SETTLED).await;
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    sleep(STABLE_AFTER).await;
     let mut nodes = cluster.running();
-    nodes.shuffle(&mut cluster.random);
-    for part in nodes.chunks(PART).take(2) {
-        cluster.cut(part, Cut::BothWays);
+    nodes.shuffle(&mut cluster.rng);
+    for side in nodes.chunks(SIDE_SIZE).take(2) {
+        cluster.partition(side, Direction::Both);
     }
-    cluster.hold_ms(1_500..=6_000).await;
+    cluster.sleep_random_ms(1_500..=6_000).await;
     cluster.heal();
-    cluster.rest().await
+    cluster.quiesce().await
 }

@@ -1,10 +1,10 @@
 //! Settings of clients: their limits, and the keys of their tokens.
 use super::*;
 use crate::config::token_key::{Algorithm, TokenPurpose};
-use crate::config::{Bounds, ClientConfig, SecretText};
+use crate::config::{ClientConfig, ClientLimits, SecretString};
 
 #[test]
-fn keys_for_subscription_tokens_stay_apart() {
+fn subscription_token_keys_stay_separate() {
     let (other, file) = (KEY.replace('0', "x"), Files::new());
     let section = |enabled: bool| {
         json!({"client": {
@@ -12,19 +12,19 @@ fn keys_for_subscription_tokens_stay_apart() {
             "subscription_token": {"enabled": enabled, "hmac_secret_key": other, "issuer": "x"},
         }})
     };
-    let (config, notes) = imported(&section(true));
+    let (config, notes) = import_json(&section(true));
     let keys: Vec<_> = config.token.keys.iter().map(|key| (key.algorithm, key.purpose)).collect();
     assert_eq!(keys, [(Algorithm::Hs256, Some(TokenPurpose::Subscribe))]);
-    assert_eq!(config.token.keys[0].key.as_ref().map(SecretText::expose), Some(&*other));
-    let issuer = noted(&notes, "client.subscription_token.issuer", "`token.issuer`");
+    assert_eq!(config.token.keys[0].key.as_ref().map(SecretString::expose), Some(&*other));
+    let issuer = find_note(&notes, "client.subscription_token.issuer", "`token.issuer`");
     assert_eq!(issuer, Some(true), "{notes:?}");
-    let made = file.import("config.json", section(false).to_string());
-    assert!(!made.text.contains(&other), "it wasn't in use");
+    let imported = file.import("config.json", section(false).to_string());
+    assert!(!imported.text.contains(&other), "it wasn't in use");
 }
 
 #[test]
-fn limits_of_clients_are_taken() {
-    let (config, notes) = imported(&json!({"client": {
+fn client_limits_are_imported() {
+    let (config, notes) = import_json(&json!({"client": {
         "history_max_publication_limit": 100,
         "recovery_max_publication_limit": 50,
         "queue_max_size": 500_000,
@@ -33,7 +33,7 @@ fn limits_of_clients_are_taken() {
         "connection_limit": 5000,
         "connection_rate_limit": 70,
     }, "shutdown": {"timeout": "20s"}}));
-    let Bounds { history_max, recovery_max, unread_max, .. } = config.bounds;
+    let ClientLimits { history_max, recovery_max, unread_max, .. } = config.bounds;
     assert_eq!((history_max, recovery_max, unread_max.0), (100, 50, 500_000));
     assert_eq!((config.client.connections_max, config.client.connects_per_second), (5000, 70));
     let ClientConfig { expired_close_delay, expired_sub_close_delay, .. } = config.client;

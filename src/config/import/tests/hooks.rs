@@ -1,7 +1,7 @@
 //! Proxies of both versions become the same hooks.
 use serde_json::{Value, json};
 
-use super::{imported, noted};
+use super::{find_note, import_json};
 use crate::config::{Config, Hook, OnFailure};
 
 fn hook<'a>(config: &'a Config, name: &str) -> &'a Hook {
@@ -24,13 +24,13 @@ fn references(config: &Config) -> Vec<String> {
 
 fn version_6() -> Value {
     let proxy = |event: &str| json!({"endpoint": format!("http://a/{event}"), "timeout": "2s", "http_headers": ["Cookie"], "http": {"static_headers": {"X-Key": "k"}}});
-    let switched_on = |event: &str| {
+    let enabled_proxy = |event: &str| {
         let mut proxy = proxy(event);
         proxy["enabled"] = true.into();
         proxy
     };
     json!({
-        "client": {"proxy": {"connect": switched_on("connect"), "refresh": switched_on("refresh")}},
+        "client": {"proxy": {"connect": enabled_proxy("connect"), "refresh": enabled_proxy("refresh")}},
         "channel": {
             "proxy": {"subscribe": proxy("subscribe"), "sub_refresh": proxy("sub_refresh"), "publish": proxy("publish")},
             "namespaces": [{
@@ -60,8 +60,8 @@ fn version_5() -> Value {
 #[test]
 fn both_versions_give_the_same_hooks() {
     for file in [version_6(), version_5()] {
-        let (config, notes) = imported(&file);
-        assert!(notes.iter().all(|note| !note.matters), "{notes:#?}");
+        let (config, notes) = import_json(&file);
+        assert!(notes.iter().all(|note| !note.breaking), "{notes:#?}");
         let names = ["connect", "refresh", "rpc", "subscribe", "sub_refresh", "publish"];
         assert_eq!(references(&config), names);
         for name in names {
@@ -80,7 +80,7 @@ fn both_versions_give_the_same_hooks() {
 }
 
 #[test]
-fn proxies_with_names_keep_them() {
+fn named_proxies_keep_their_names() {
     let proxies = json!([
         {"name": "login", "endpoint": "https://a/login", "binary_encoding": true},
         {"name": "talk", "endpoint": "http://b/talk"},
@@ -94,28 +94,28 @@ fn proxies_with_names_keep_them() {
         "namespaces": [chat],
         "rpc_namespaces": [{"name": "a", "rpc_proxy_name": "talk"}, {"name": "b", "rpc_proxy_name": "talk"}],
     });
-    let (config, notes) = imported(&old);
-    assert!(notes.iter().all(|note| !note.matters), "{notes:#?}");
-    assert_eq!(noted(&notes, "rpc_namespaces", "whatever their namespace"), Some(false));
+    let (config, notes) = import_json(&old);
+    assert!(notes.iter().all(|note| !note.breaking), "{notes:#?}");
+    assert_eq!(find_note(&notes, "rpc_namespaces", "whatever their namespace"), Some(false));
     assert_eq!(references(&config), ["login", "", "talk", "talk", "talk-sub_refresh", ""]);
     assert!(hook(&config, "login").binary_encoding);
 
     let chat = json!({"name": "chat", "publish_proxy_enabled": true, "publish_proxy_name": "talk"});
     let methods = json!([{"name": "a", "proxy_enabled": true, "proxy_name": "talk"}, {"name": "b", "proxy_enabled": true, "proxy_name": "login"}]);
     let new = json!({"proxies": proxies, "channel": {"namespaces": [chat]}, "rpc": {"namespaces": methods}});
-    let (config, notes) = imported(&new);
+    let (config, notes) = import_json(&new);
     assert_eq!(references(&config), ["", "", "", "", "", "talk"]);
-    assert_eq!(noted(&notes, "rpc.namespaces", "one hook answers all methods"), Some(true));
+    assert_eq!(find_note(&notes, "rpc.namespaces", "one hook answers all methods"), Some(true));
 }
 
 #[test]
-fn a_backend_gets_its_time_as_near_as_possible() {
-    for (given, taken, connects_within) in [("15s", 15, 16), ("2m", 30, 31), ("3s", 3, 10)] {
-        let connect = json!({"enabled": true, "endpoint": "http://a", "timeout": given});
-        let (config, notes) = imported(&json!({"client": {"proxy": {"connect": connect}}}));
-        assert_eq!(hook(&config, "connect").timeout.as_secs(), taken);
-        assert_eq!(config.client.auth_timeout.as_secs(), connects_within);
-        let told = noted(&notes, "client.proxy.connect.timeout", "from 50ms to 30s");
-        assert_eq!(told.is_some(), given == "2m", "{notes:?}");
+fn proxy_timeouts_are_clamped_to_the_allowed_range() {
+    for (input, expected, auth_timeout) in [("15s", 15, 16), ("2m", 30, 31), ("3s", 3, 10)] {
+        let connect = json!({"enabled": true, "endpoint": "http://a", "timeout": input});
+        let (config, notes) = import_json(&json!({"client": {"proxy": {"connect": connect}}}));
+        assert_eq!(hook(&config, "connect").timeout.as_secs(), expected);
+        assert_eq!(config.client.auth_timeout.as_secs(), auth_timeout);
+        let note = find_note(&notes, "client.proxy.connect.timeout", "from 50ms to 30s");
+        assert_eq!(note.is_some(), input == "2m", "{notes:?}");
     }
 }

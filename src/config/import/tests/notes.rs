@@ -2,8 +2,8 @@
 use super::*;
 
 #[test]
-fn what_has_no_equal_is_noted_with_what_to_do() {
-    for (file, matters, name, said) in [
+fn unsupported_settings_get_a_note_with_a_remedy() {
+    for (file, breaking, name, expected) in [
         (
             json!({"client": {"proxy": {"connect": {"enabled": true, "endpoint": "grpc://a"}}}}),
             true,
@@ -142,15 +142,15 @@ fn what_has_no_equal_is_noted_with_what_to_do() {
             "must be shorter than",
         ),
     ] {
-        let made = Files::new().import("config.json", file.to_string());
-        let found = noted(&made.notes, name, said);
-        assert_eq!(found, Some(matters), "{name}: {:?}", made.notes);
+        let imported = Files::new().import("config.json", file.to_string());
+        let found = find_note(&imported.notes, name, expected);
+        assert_eq!(found, Some(breaking), "{name}: {:?}", imported.notes);
     }
 }
 
 #[test]
-fn keys_of_centrifugo_pro_are_named_as_such() {
-    for (file, matters, name) in [
+fn centrifugo_pro_keys_are_reported_as_such() {
+    for (file, breaking, name) in [
         (
             json!({"port": 1, "push_notifications": {"enabled": true, "queue": {"type": "redis"}}}),
             true,
@@ -174,37 +174,37 @@ fn keys_of_centrifugo_pro_are_named_as_such() {
             "namespaces.ab.subscribe_cel",
         ),
     ] {
-        let (_, notes) = imported(&file);
-        assert_eq!(noted(&notes, name, "Centrifugo PRO"), Some(matters), "{name}: {notes:?}");
+        let (_, notes) = import_json(&file);
+        assert_eq!(find_note(&notes, name, "Centrifugo PRO"), Some(breaking), "{name}: {notes:?}");
         assert_eq!(notes.len(), 1, "{notes:?}");
     }
     let off = json!({"port": 1, "user_status": {"enabled": false, "expire_interval": "60s"}});
-    assert_eq!(imported(&off).1, []);
+    assert_eq!(import_json(&off).1, []);
 }
 
 #[test]
-fn every_key_without_an_equal_is_named() {
+fn every_unsupported_key_is_listed() {
     let namespace = |name: &str| json!({"name": name, "proxy_subscribe": true, "history_size": 5, "presence": "yes"});
-    let (_, notes) = imported(&json!({
+    let (_, notes) = import_json(&json!({
         "first_typo": 1,
         "second_typo": 1,
         "namespaces": [namespace("chat"), namespace("news")],
     }));
-    let told: Vec<String> = notes.iter().map(Difference::to_string).collect();
+    let messages: Vec<String> = notes.iter().map(Difference::to_string).collect();
     for keys in [
         "first_typo, second_typo: ",
         "namespaces.chat.proxy_subscribe, namespaces.news.proxy_subscribe: ",
         "namespaces.chat.history_size, namespaces.news.history_size: ",
         "namespaces.chat.presence, namespaces.news.presence: must be true or false",
     ] {
-        assert!(told.iter().any(|note| note.starts_with(keys)), "{keys} {told:#?}");
+        assert!(messages.iter().any(|note| note.starts_with(keys)), "{keys} {messages:#?}");
     }
-    assert_eq!(told.len(), 4, "{told:#?}");
+    assert_eq!(messages.len(), 4, "{messages:#?}");
 }
 
 #[test]
-fn what_changes_nothing_is_not_noted() {
-    let (_, notes) = imported(&json!({
+fn settings_without_effect_get_no_note() {
+    let (_, notes) = import_json(&json!({
         "client": {"proxy": {"connect": {"enabled": false, "endpoint": "http://a"}}, "connection_limit": 0},
         "channel": {"max_length": 255, "namespace_boundary": ":", "publication_data_format": ""},
         "websocket": {"handler_prefix": "/connection/websocket", "write_timeout": "1000ms"},

@@ -1,11 +1,11 @@
 //! All that the parts of the router need beside their own state to handle one event.
-use crate::delivery::event::{Action, Ask, Reply, RequestId};
-use crate::ownership::out::Out;
+use crate::delivery::event::{Action, Reply, RequestId, RequestKind};
+use crate::ownership::output::Output;
 use crate::ownership::owner::Ownership;
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Slot};
-use crate::protocol::peer::{Body, Query};
+use crate::protocol::peer::{OperationBody, Query};
 use crate::protocol::time::Millis;
 
 /// See the module.
@@ -17,7 +17,7 @@ pub struct Context<'a> {
     /// The time.
     pub now: Millis,
     /// Frames for nodes.
-    pub out: &'a mut Out,
+    pub out: &'a mut Output,
     /// Actions for this node's shards.
     pub actions: &'a mut Vec<Action>,
 }
@@ -28,18 +28,24 @@ impl Context<'_> {
     }
 
     /// The slot whose owner gets a request, or the error with which it is refused here.
-    pub(super) fn slot_for(&self, channel: &Channel, ask: &Ask) -> Result<Slot, ErrorCode> {
-        let slot = match ask {
-            Ask::Operation(Body::Values(operation)) => operation.request.slot(self.slots).ok(),
-            Ask::Read(Query::Values(query)) => Some(query.slot(self.slots)),
+    pub(super) fn slot_for(
+        &self,
+        channel: &Channel,
+        kind: &RequestKind,
+    ) -> Result<Slot, ErrorCode> {
+        let slot = match kind {
+            RequestKind::Operation(OperationBody::Values(operation)) => {
+                operation.request.slot(self.slots).ok()
+            }
+            RequestKind::Read(Query::Values(query)) => Some(query.slot(self.slots)),
             _ => return Ok(self.slot(channel)),
         };
         slot.filter(|slot| slot.0 < self.slots).ok_or(ErrorCode::BadRequest)
     }
 
     /// The node to which a slot belongs.
-    pub(super) fn home(&self, slot: Slot) -> Option<Incarnation> {
-        self.ownership.outlook().placement.home(slot)
+    pub(super) fn preferred_owner(&self, slot: Slot) -> Option<Incarnation> {
+        self.ownership.cluster_state().placement.preferred_owner(slot)
     }
 
     /// The node to which a request goes after `from` has said that it isn't the owner. If the placement names
@@ -49,9 +55,9 @@ impl Context<'_> {
         &self,
         slot: Slot,
         from: Incarnation,
-        named: Option<Incarnation>,
+        hint: Option<Incarnation>,
     ) -> Option<Incarnation> {
-        named.filter(|named| *named != from && self.home(slot) == Some(from))
+        hint.filter(|hint| *hint != from && self.preferred_owner(slot) == Some(from))
     }
 
     pub(super) fn reply(&mut self, to: RequestId, reply: Reply) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Context;
-use super::questions::{Purpose, Questions};
+use super::queries::{Purpose, Queries};
 use super::subscriptions::Subscriptions;
 use crate::delivery::event::{Action, Delivery, DeliveryBody};
 use crate::delivery::operations::Destination;
@@ -11,7 +11,7 @@ use crate::mutant::{Rule, without};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{ClientId, Position, Slot};
 use crate::protocol::message::Publication;
-use crate::protocol::peer::{Answer, Query};
+use crate::protocol::peer::{Query, Response};
 
 impl Subscriptions {
     /// Takes a publication of a stream. It comes behind the position `follows`.
@@ -21,7 +21,7 @@ impl Subscriptions {
         channel: &Channel,
         follows: Position,
         publication: Publication,
-        questions: &mut Questions,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
         let Some(interest) = self.interests.get_mut(slot, channel) else { return };
@@ -31,29 +31,29 @@ impl Subscriptions {
         let Some(position) = interest.position else {
             // This node's configuration knows the channel as ephemeral: no position is shown.
             let position = publication.position();
-            if interest.keyed.as_deref().is_some_and(|last| position <= *last) {
+            if interest.last_keyed_position.as_deref().is_some_and(|last| position <= *last) {
                 return;
             }
-            interest.keyed = Some(Box::new(position));
-            let body = DeliveryBody::plain(publication.message);
-            return self.hand_on(slot, channel.clone(), body, context);
+            interest.last_keyed_position = Some(Box::new(position));
+            let body = DeliveryBody::ephemeral(publication.message);
+            return self.deliver_to_shards(slot, channel.clone(), body, context);
         };
         if without(Rule::ContinuesPosition) {
-            return self.step(slot, channel, publication, context);
+            return self.deliver_next(slot, channel, publication, context);
         }
-        let known = publication.epoch < position.epoch
+        let is_duplicate = publication.epoch < position.epoch
             || (publication.epoch == position.epoch && publication.offset <= position.offset);
         match follows == position {
-            _ if interest.catching_up.is_some() => {}
+            _ if interest.catch_up_query.is_some() => {}
             // The epoch doesn't matter: the position may be on a line that has parted.
-            true => self.step(slot, channel, publication, context),
-            false if known => {}
-            false => self.catch_up(slot, channel, questions, context),
+            true => self.deliver_next(slot, channel, publication, context),
+            false if is_duplicate => {}
+            false => self.catch_up(slot, channel, queries, context),
         }
     }
 
     /// Delivers a publication that continues the channel's position.
-    fn step(
+    fn deliver_next(
         &mut self,
         slot: Slot,
         channel: &Channel,
@@ -62,16 +62,16 @@ impl Subscriptions {
     ) {
         let Some(interest) = self.interests.get_mut(slot, channel) else { return };
         let position = publication.position();
-        let held = interest.position.replace(position);
-        let tells_epoch = std::mem::take(&mut interest.untold_epoch);
-        let new_epoch_after = held.filter(|held| held.epoch != position.epoch);
+        let previous = interest.position.replace(position);
+        let include_epoch = std::mem::take(&mut interest.epoch_unannounced);
+        let new_epoch_after = previous.filter(|previous| previous.epoch != position.epoch);
         let (message, position) = (publication.message, Some(position));
-        let body = DeliveryBody::Publication { message, position, new_epoch_after, tells_epoch };
-        self.hand_on(slot, channel.clone(), body, context);
+        let body = DeliveryBody::Publication { message, position, new_epoch_after, include_epoch };
+        self.deliver_to_shards(slot, channel.clone(), body, context);
     }
 
     /// Hands something to the channel's subscribers here.
-    pub(super) fn hand_on(
+    pub(super) fn deliver_to_shards(
         &self,
         slot: Slot,
         channel: Channel,
@@ -91,75 +91,76 @@ impl Subscriptions {
         &mut self,
         slot: Slot,
         channel: &Channel,
-        questions: &mut Questions,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
         let Some(interest) = self.interests.get_mut(slot, channel) else { return };
-        let (Some(position), None) = (interest.position, interest.catching_up) else { return };
+        let (Some(position), None) = (interest.position, interest.catch_up_query) else { return };
         let to = Destination { slot, channel: channel.clone(), options: interest.options };
-        let question = questions.ask(to, Query::Resume(position), Purpose::CatchUp, context);
-        interest.catching_up = question;
-        if question.is_some() {
-            self.comparisons.note(slot);
+        let query_id = queries.submit(to, Query::Resume(position), Purpose::CatchUp, context);
+        interest.catch_up_query = query_id;
+        if query_id.is_some() {
+            self.anti_entropy.mark_reported(slot);
         }
     }
 
     /// Takes the publications that were missing. Without them the subscriptions end.
-    pub(super) fn handle_missing(
+    pub(super) fn handle_catch_up(
         &mut self,
-        question: u64,
+        query_id: u64,
         Destination { slot, channel, .. }: Destination,
-        answer: Answer,
-        questions: &mut Questions,
+        response: Response,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
-        let Answer::Subscribed(subscribed) = answer else {
-            return self.lose(slot, channel, questions, context);
+        let Response::Subscribed(subscribed) = response else {
+            return self.drop_subscribers(slot, channel, queries, context);
         };
         let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
-        if interest.catching_up != Some(question) {
+        if interest.catch_up_query != Some(query_id) {
             return;
         }
-        interest.catching_up = None;
+        interest.catch_up_query = None;
         let Some(position) = subscribed.position.filter(|_| subscribed.recovered) else {
-            return self.lose(slot, channel, questions, context);
+            return self.drop_subscribers(slot, channel, queries, context);
         };
         for publication in subscribed.publications {
-            self.step(slot, &channel, publication, context);
+            self.deliver_next(slot, &channel, publication, context);
         }
         let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
-        let Some(held) = interest.position.replace(position).filter(|held| *held != position)
+        let Some(previous) =
+            interest.position.replace(position).filter(|previous| *previous != position)
         else {
             return;
         };
         // The owner has left out publications that were seen here under other names.
-        interest.untold_epoch |= held.epoch != position.epoch;
-        self.hand_on(slot, channel, DeliveryBody::Reached(position), context);
+        interest.epoch_unannounced |= previous.epoch != position.epoch;
+        self.deliver_to_shards(slot, channel, DeliveryBody::PositionAdvanced(position), context);
     }
 
     /// Ends all subscriptions of a channel here: their clients subscribe again and recover.
-    pub(super) fn lose(
+    pub(super) fn drop_subscribers(
         &mut self,
         slot: Slot,
         channel: Channel,
-        questions: &mut Questions,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
         let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
-        if let Some(question) = interest.catching_up.take() {
-            questions.remove(question);
+        if let Some(query_id) = interest.catch_up_query.take() {
+            queries.remove(query_id);
         }
         let shards = interest.shards();
         let clients: Vec<ClientId> = interest.subscribers.keys().copied().collect();
         for client in clients {
             interest.remove(client);
         }
-        (interest.position, interest.untold_epoch) = (None, false);
+        (interest.position, interest.epoch_unannounced) = (None, false);
         if interest.is_empty() {
-            self.forget(slot, &channel, questions, context.now);
+            self.remove_channel(slot, &channel, queries, context.now);
         }
         if !shards.is_empty() {
-            let delivery = Arc::new(Delivery { channel, body: DeliveryBody::Lost });
+            let delivery = Arc::new(Delivery { channel, body: DeliveryBody::StreamLost });
             context.actions.push(Action::Deliver { shards, delivery });
         }
     }

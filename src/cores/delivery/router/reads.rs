@@ -1,80 +1,80 @@
 //! Reads of this node's clients. Equal reads share a question to the owner, and with it one answer. Between
 //! long answers about one channel there are pauses, so that a channel takes only a part of its owner's time,
 //! however much its clients ask.
-mod pace;
+mod throttle;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use super::Context;
-use super::questions::{PendingQuestion, Purpose, Questions};
+use super::queries::{PendingQuery, Purpose, Queries};
 use crate::delivery::event::{Reply, RequestId};
 use crate::delivery::operations::Destination;
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
-use crate::protocol::message::History;
-use crate::protocol::peer::{Answer, Query};
+use crate::protocol::message::HistoryQuery;
+use crate::protocol::peer::{Query, Response};
 use crate::protocol::time::Millis;
-use pace::ReadPace;
+use throttle::ReadThrottle;
 
 /// The cost of each client that a presence answer shows, in addition to its bytes: some 0.5 µs.
-const MEMBER_BYTES: usize = 512;
+const PRESENCE_ENTRY_COST: usize = 512;
 
 /// The options and the query of a read. Reads of a channel share a question if both are equal.
-type Wanted = (ChannelOptions, Query);
+type ReadKey = (ChannelOptions, Query);
 
 /// The questions of each channel that are on their way, and those that come next.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    channels: BTreeMap<Channel, Reading>,
+    channels: BTreeMap<Channel, ChannelReads>,
 }
 
 #[derive(Debug, Default)]
-struct Reading {
-    equal: HashMap<Wanted, Equal>,
+struct ChannelReads {
+    by_key: HashMap<ReadKey, CoalescedReads>,
     /// May be asked at any time.
-    short: VecDeque<Wanted>,
+    cheap: VecDeque<ReadKey>,
     /// May be asked when the pace allows it.
-    long: VecDeque<Wanted>,
-    pace: ReadPace,
+    expensive: VecDeque<ReadKey>,
+    throttle: ReadThrottle,
 }
 
 /// The questions for equal reads, by their numbers. A read never shares the question that is on its way: the
 /// answer may be older than the read.
 #[derive(Debug, Default)]
-struct Equal {
-    asked: Option<u64>,
+struct CoalescedReads {
+    in_flight: Option<u64>,
     next: Option<u64>,
 }
 
 impl Reads {
     /// The question that a read may share: it hasn't been sent yet.
-    fn next(&self, channel: &Channel, wanted: &Wanted) -> Option<u64> {
-        self.channels.get(channel)?.equal.get(wanted)?.next
+    fn unsent_query(&self, channel: &Channel, key: &ReadKey) -> Option<u64> {
+        self.channels.get(channel)?.by_key.get(key)?.next
     }
 
     /// Adds a question, to be sent when its turn comes.
-    fn push(&mut self, channel: &Channel, wanted: Wanted, number: u64) {
-        let reading = self.channels.entry(channel.clone()).or_default();
-        let equal = reading.equal.entry(wanted.clone()).or_default();
-        equal.next = Some(number);
-        if equal.asked.is_none() {
-            reading.queue(wanted);
+    fn push(&mut self, channel: &Channel, key: ReadKey, number: u64) {
+        let reads = self.channels.entry(channel.clone()).or_default();
+        let coalesced = reads.by_key.entry(key.clone()).or_default();
+        coalesced.next = Some(number);
+        if coalesced.in_flight.is_none() {
+            reads.enqueue(key);
         }
     }
 
     /// Takes out the next question whose turn has come. `nodes` share the owner's time.
     fn pop(&mut self, channel: &Channel, now: Millis, nodes: usize) -> Option<u64> {
-        let reading = self.channels.get_mut(channel)?;
-        reading.pace.pass(now, nodes);
-        while let Some(wanted) = reading.short.pop_front() {
-            if let Some(number) = reading.begin(&wanted) {
+        let reads = self.channels.get_mut(channel)?;
+        reads.throttle.advance(now, nodes);
+        while let Some(key) = reads.cheap.pop_front() {
+            if let Some(number) = reads.start(&key) {
                 return Some(number);
             }
         }
-        while reading.pace.allows() {
-            let wanted = reading.long.pop_front()?;
-            if let Some(number) = reading.begin(&wanted) {
-                reading.pace.begin();
+        while reads.throttle.allows() {
+            let key = reads.expensive.pop_front()?;
+            if let Some(number) = reads.start(&key) {
+                reads.throttle.on_request();
                 return Some(number);
             }
         }
@@ -82,63 +82,64 @@ impl Reads {
     }
 
     /// Notes that a question has ended, with an answer of this cost.
-    fn end(&mut self, channel: &Channel, wanted: &Wanted, number: u64, cost: usize) {
-        let Some(reading) = self.channels.get_mut(channel) else { return };
-        let Some(equal) = reading.equal.get_mut(wanted) else { return };
-        if equal.next == Some(number) {
-            equal.next = None;
-        } else if equal.asked == Some(number) {
-            equal.asked = None;
-            if is_long(&wanted.1) {
-                reading.pace.end(cost);
+    fn finish(&mut self, channel: &Channel, key: &ReadKey, number: u64, cost: usize) {
+        let Some(reads) = self.channels.get_mut(channel) else { return };
+        let Some(coalesced) = reads.by_key.get_mut(key) else { return };
+        if coalesced.next == Some(number) {
+            coalesced.next = None;
+        } else if coalesced.in_flight == Some(number) {
+            coalesced.in_flight = None;
+            if is_expensive(&key.1) {
+                reads.throttle.on_response(cost);
             }
         }
-        match (equal.asked, equal.next) {
-            (None, None) => drop(reading.equal.remove(wanted)),
-            (None, Some(_)) => reading.queue(wanted.clone()),
+        match (coalesced.in_flight, coalesced.next) {
+            (None, None) => drop(reads.by_key.remove(key)),
+            (None, Some(_)) => reads.enqueue(key.clone()),
             _ => {}
         }
     }
 
     /// The channels with long reads that wait. Forgets the channels in which nothing waits and all is paid
     /// for.
-    fn channels(&mut self, now: Millis, nodes: usize) -> Vec<Channel> {
-        self.channels.retain(|_, reading| {
-            reading.pace.pass(now, nodes);
-            !reading.equal.is_empty() || !reading.pace.is_paid()
+    fn throttled_channels(&mut self, now: Millis, nodes: usize) -> Vec<Channel> {
+        self.channels.retain(|_, reads| {
+            reads.throttle.advance(now, nodes);
+            !reads.by_key.is_empty() || !reads.throttle.has_no_debt()
         });
-        let waiting = self.channels.iter().filter(|(_, reading)| !reading.long.is_empty());
+        let waiting = self.channels.iter().filter(|(_, reads)| !reads.expensive.is_empty());
         waiting.map(|(channel, _)| channel.clone()).collect()
     }
 }
 
-impl Reading {
-    fn queue(&mut self, wanted: Wanted) {
-        let queue = if is_long(&wanted.1) { &mut self.long } else { &mut self.short };
-        queue.push_back(wanted);
+impl ChannelReads {
+    fn enqueue(&mut self, key: ReadKey) {
+        let queue = if is_expensive(&key.1) { &mut self.expensive } else { &mut self.cheap };
+        queue.push_back(key);
     }
 
     /// Takes the next question for these reads, to be sent now. `None` if it ended while it waited.
-    fn begin(&mut self, wanted: &Wanted) -> Option<u64> {
-        let equal = self.equal.get_mut(wanted).filter(|equal| equal.asked.is_none())?;
-        equal.asked = equal.next.take();
-        equal.asked
+    fn start(&mut self, key: &ReadKey) -> Option<u64> {
+        let coalesced =
+            self.by_key.get_mut(key).filter(|coalesced| coalesced.in_flight.is_none())?;
+        coalesced.in_flight = coalesced.next.take();
+        coalesced.in_flight
     }
 }
 
 /// Whether the answer grows with what is in the channel.
-fn is_long(query: &Query) -> bool {
+fn is_expensive(query: &Query) -> bool {
     match query {
         Query::Presence => true,
-        Query::History(History { limit, .. }) => *limit > 0,
+        Query::History(HistoryQuery { limit, .. }) => *limit > 0,
         _ => false,
     }
 }
 
 /// The cost to an owner of building and sending an answer, in bytes of a history that cost the same.
-fn cost(answer: &Answer) -> usize {
-    let members = if let Answer::Presence(present) = answer { present.len() } else { 0 };
-    answer.bytes() + members * MEMBER_BYTES
+fn cost(response: &Response) -> usize {
+    let entries = if let Response::Presence(present) = response { present.len() } else { 0 };
+    response.size_bytes() + entries * PRESENCE_ENTRY_COST
 }
 
 impl Reads {
@@ -148,60 +149,60 @@ impl Reads {
         request: RequestId,
         to: Destination,
         query: Query,
-        questions: &mut Questions,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
-        let (channel, wanted) = (to.channel.clone(), (to.options, query.clone()));
-        if let Some(number) = self.next(&channel, &wanted) {
-            if !questions.join(number, request) {
+        let (channel, key) = (to.channel.clone(), (to.options, query.clone()));
+        if let Some(number) = self.unsent_query(&channel, &key) {
+            if !queries.join(number, request) {
                 context.fail(request, ErrorCode::TooManyRequests);
             }
             return;
         }
-        match questions.prepare(to, query, Purpose::Read(vec![request]), context.now) {
+        match queries.defer(to, query, Purpose::Read(vec![request]), context.now) {
             Some(number) => {
-                self.push(&channel, wanted, number);
-                self.send(&channel, questions, context);
+                self.push(&channel, key, number);
+                self.send(&channel, queries, context);
             }
             None => context.fail(request, ErrorCode::TooManyRequests),
         }
     }
 
     /// Answers all reads that share a question.
-    pub(super) fn handle_answer(
+    pub(super) fn handle_response(
         &mut self,
         number: u64,
-        question: PendingQuestion,
-        answer: Answer,
-        questions: &mut Questions,
+        pending: PendingQuery,
+        response: Response,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
-        let cost = cost(&answer);
-        if let Purpose::Read(requests) = question.purpose {
-            let reply = Reply::from(answer);
+        let cost = cost(&response);
+        if let Purpose::Read(requests) = pending.purpose {
+            let reply = Reply::from(response);
             requests.into_iter().for_each(|request| context.reply(request, reply.clone()));
         }
-        let Destination { channel, options, .. } = question.to;
-        self.end(&channel, &(options, question.query), number, cost);
-        self.send(&channel, questions, context);
+        let Destination { channel, options, .. } = pending.to;
+        self.finish(&channel, &(options, pending.query), number, cost);
+        self.send(&channel, queries, context);
     }
 
     /// Sends the questions about a channel whose turn has come.
-    fn send(&mut self, channel: &Channel, questions: &mut Questions, context: &mut Context<'_>) {
-        let nodes = context.ownership.outlook().view.len();
+    fn send(&mut self, channel: &Channel, queries: &mut Queries, context: &mut Context<'_>) {
+        let nodes = context.ownership.cluster_state().view.len();
         while let Some(number) = self.pop(channel, context.now, nodes) {
-            questions.release(number, context);
+            queries.release(number, context);
         }
     }
 
     /// Sends the questions about all channels whose turn has come.
-    pub(super) fn tick(&mut self, questions: &mut Questions, context: &mut Context<'_>) {
+    pub(super) fn tick(&mut self, queries: &mut Queries, context: &mut Context<'_>) {
         if self.channels.is_empty() {
             return;
         }
-        let nodes = context.ownership.outlook().view.len();
-        for channel in self.channels(context.now, nodes) {
-            self.send(&channel, questions, context);
+        let nodes = context.ownership.cluster_state().view.len();
+        for channel in self.throttled_channels(context.now, nodes) {
+            self.send(&channel, queries, context);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Context;
-use super::questions::{Purpose, Questions};
+use super::queries::{Purpose, Queries};
 use super::subscriptions::Subscriptions;
 use crate::delivery::event::DeliveryBody;
 use crate::delivery::operations::Destination;
@@ -11,75 +11,80 @@ use crate::ownership::user::user_digest;
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::Slot;
 use crate::protocol::message::Message;
-use crate::protocol::peer::{Answer, Query};
+use crate::protocol::peer::{Query, Response};
 use crate::protocol::user::UserState;
 
 impl Subscriptions {
     /// Asks the owner what subscribers are told of a user, unless that question waits already.
-    pub(super) fn ask_user(
+    pub(super) fn query_user_state(
         &mut self,
         slot: Slot,
         channel: &Channel,
-        questions: &mut Questions,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
         let Some(interest) = self.interests.get_mut(slot, channel) else { return };
-        if !interest.subscribers.is_empty() && interest.asking.is_none() {
+        if !interest.subscribers.is_empty() && interest.user_query.is_none() {
             let to = Destination { slot, channel: channel.clone(), options: interest.options };
-            interest.asking = questions.ask(to, Query::User, Purpose::User, context);
+            interest.user_query = queries.submit(to, Query::User, Purpose::User, context);
         }
     }
 
     /// Takes the owner's answer. If it brings nothing, the next comparison shows what is missing.
-    pub(super) fn handle_user(
+    pub(super) fn handle_user_response(
         &mut self,
-        question: u64,
+        query_id: u64,
         Destination { slot, channel, .. }: Destination,
-        answer: Answer,
-        questions: &mut Questions,
+        response: Response,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
         if let Some(interest) = self.interests.get_mut(slot, &channel) {
-            interest.asking = interest.asking.filter(|asking| *asking != question);
+            interest.user_query = interest.user_query.filter(|pending| *pending != query_id);
         }
-        if let Answer::User(user) = answer {
-            self.take_user(slot, &channel, user, questions, context);
+        if let Response::User(user) = response {
+            self.update_user_state(slot, &channel, user, queries, context);
         }
     }
 
     /// Notes what the owner says of a user, and tells the channel's subscribers here if they don't know it.
-    pub(super) fn take_user(
+    pub(super) fn update_user_state(
         &mut self,
         slot: Slot,
         channel: &Channel,
         user: UserState,
-        questions: &mut Questions,
+        queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
         if user == UserState::None {
             // The owner hasn't said it yet, or the channel isn't about a user.
             if channel.user().is_some() {
-                self.ask_user(slot, channel, questions, context);
+                self.query_user_state(slot, channel, queries, context);
             }
             return;
         }
         let Some(interest) = self.interests.get_mut(slot, channel) else { return };
         let digest = user_digest(&user);
-        if interest.user.replace(digest) == Some(digest) {
+        if interest.user_digest.replace(digest) == Some(digest) {
             return;
         }
         let body = match user {
             UserState::Subscriptions(channels) => DeliveryBody::Subscriptions(channels),
-            UserState::Revoking { channels, revoked } => {
-                self.hand_on(slot, channel.clone(), DeliveryBody::Revoked(revoked), context);
+            UserState::WithRevocations { channels, revoked } => {
+                self.deliver_to_shards(
+                    slot,
+                    channel.clone(),
+                    DeliveryBody::Revoked(revoked),
+                    context,
+                );
                 DeliveryBody::Subscriptions(channels)
             }
             UserState::Status(status) => {
                 let data = status.to_json().into();
-                DeliveryBody::plain(Arc::new(Message { data, ..Message::default() }))
+                DeliveryBody::ephemeral(Arc::new(Message { data, ..Message::default() }))
             }
             UserState::None => return,
         };
-        self.hand_on(slot, channel.clone(), body, context);
+        self.deliver_to_shards(slot, channel.clone(), body, context);
     }
 }

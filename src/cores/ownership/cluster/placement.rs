@@ -13,17 +13,17 @@ use crate::protocol::ids::{Incarnation, NodeName, Slot};
 mod tests;
 
 /// Different nodes kept for each slot: the most copies that can be configured (5), and one spare.
-pub const PREFERENCE_LEN: usize = 6;
+pub const PREFERENCE_LIST_LEN: usize = 6;
 /// Entries on the ring for each unit of a node's weight. The standard deviation of a node's share is then
 /// about a sixteenth of it, and the ring of 100 nodes is still computed in a few milliseconds.
-pub const ENTRIES_PER_WEIGHT: u32 = 256;
+pub const VNODES_PER_WEIGHT: u32 = 256;
 
 /// Part of the contract. Any number would do; this one spells "orb web".
 const RING_SEED: u64 = 0x6f72_6220_7765_6231;
 /// Ends the row of a slot if there are fewer nodes than places in it.
-const NOBODY: u16 = u16::MAX;
+const NO_NODE: u16 = u16::MAX;
 
-type Row = [u16; PREFERENCE_LEN];
+type Row = [u16; PREFERENCE_LIST_LEN];
 
 /// The home of each slot, which is to own it, and the nodes that come next.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -35,18 +35,18 @@ pub struct Placement {
 impl Placement {
     /// Computes the placement of `slots` slots.
     pub fn compute(view: &View, slots: u16) -> Self {
-        Ring::of(view, slots).place_all(view)
+        Ring::new(view, slots).placement(view)
     }
 
-    /// The home of a slot and the nodes after it in ring order, at most [`PREFERENCE_LEN`]; empty for an empty view.
-    pub fn preference(&self, slot: Slot) -> impl Iterator<Item = Incarnation> + '_ {
+    /// The home of a slot and the nodes after it in ring order, at most [`PREFERENCE_LIST_LEN`]; empty for an empty view.
+    pub fn preference_list(&self, slot: Slot) -> impl Iterator<Item = Incarnation> + '_ {
         let row = self.table.get(slot.index()).into_iter().flatten();
         row.map_while(|&node| self.nodes.get(usize::from(node)).copied())
     }
 
     /// The slot's home: the node to which it belongs. `None` for an empty view.
-    pub fn home(&self, slot: Slot) -> Option<Incarnation> {
-        // Doesn't use `preference`, which is slower: this is called for every slot whenever the view changes.
+    pub fn preferred_owner(&self, slot: Slot) -> Option<Incarnation> {
+        // Doesn't use `preference_list`, which is slower: this is called for every slot whenever the view changes.
         let node = self.table.get(slot.index())?[0];
         self.nodes.get(usize::from(node)).copied()
     }
@@ -58,11 +58,11 @@ impl Placement {
 
     /// The slots that belong to a node, in order.
     pub fn slots_of(&self, node: Incarnation) -> impl Iterator<Item = Slot> + '_ {
-        (0..self.slots()).map(Slot).filter(move |&slot| self.home(slot) == Some(node))
+        (0..self.slots()).map(Slot).filter(move |&slot| self.preferred_owner(slot) == Some(node))
     }
 
     /// How many slots belong to a node.
-    pub fn len_of(&self, node: Incarnation) -> usize {
+    pub fn slot_count_of(&self, node: Incarnation) -> usize {
         self.slots_of(node).count()
     }
 }
@@ -76,60 +76,61 @@ pub struct Ring {
     /// The nodes of all entries, in ring order.
     order: Vec<u16>,
     /// For each slot, the first entry that isn't before it.
-    firsts: Vec<u32>,
+    first_vnodes: Vec<u32>,
 }
 
 impl Ring {
     /// The ring with the entries of all members, and `slots` slots.
-    pub fn of(view: &View, slots: u16) -> Self {
-        let members = view.members().iter().take(NOBODY.into());
+    pub fn new(view: &View, slots: u16) -> Self {
+        let members = view.members().iter().take(NO_NODE.into());
         let nodes: Vec<_> = members.map(|m| (m.id.name.clone(), m.weight)).collect();
-        let entries = sorted_entries(&nodes);
-        let order = entries.iter().map(|entry| entry.node).collect();
-        let mut ring = HashRing::with_hasher(AsIs);
-        ring.batch_add(entries);
+        let vnodes = sorted_vnodes(&nodes);
+        let order = vnodes.iter().map(|vnode| vnode.node).collect();
+        let mut ring = HashRing::with_hasher(BuildIdentityHasher);
+        ring.batch_add(vnodes);
         // Neighbouring slots mostly share an entry. It is looked up once for all slots that lie before it.
         let (mut first, mut until) = (0, None);
         let first_of = |slot| {
-            let place = place_of(Slot(slot), slots);
-            if until.is_none_or(|until| until < place) {
-                let entry = ring.get(&RingPlace(place));
-                first = entry.map_or(0, |entry| entry.index);
+            let position = slot_position(Slot(slot), slots);
+            if until.is_none_or(|until| until < position) {
+                let vnode = ring.get(&RingPosition(position));
+                first = vnode.map_or(0, |vnode| vnode.index);
                 // After the last entry comes the first, for the rest of the turn.
-                let end = entry.map(|entry| entry.place).filter(|&end| place <= end);
+                let end = vnode.map(|vnode| vnode.position).filter(|&end| position <= end);
                 until = Some(end.unwrap_or(u64::MAX));
             }
             first
         };
-        Self { nodes, order, firsts: (0..slots).map(first_of).collect() }
+        Self { nodes, order, first_vnodes: (0..slots).map(first_of).collect() }
     }
 
     /// The placement of `view`, from which this ring was made.
-    pub fn place_all(&self, view: &View) -> Placement {
-        self.place_by(&(0..NOBODY).take(self.nodes.len()).collect::<Vec<_>>(), view)
+    pub fn placement(&self, view: &View) -> Placement {
+        self.build_placement(&(0..NO_NODE).take(self.nodes.len()).collect::<Vec<_>>(), view)
     }
 
     /// Returns the same as [`Placement::compute`], but faster. Returns `None` if the ring lacks a member of the view, or if
     /// the view has fewer than half of the ring's nodes.
-    pub fn place(&self, view: &View, slots: u16) -> Option<Placement> {
-        let mut members = view.members().iter().zip(0..NOBODY).peekable();
-        let number_of = |(name, weight): &(NodeName, u16)| {
+    pub fn try_placement(&self, view: &View, slots: u16) -> Option<Placement> {
+        let mut members = view.members().iter().zip(0..NO_NODE).peekable();
+        let index_of = |(name, weight): &(NodeName, u16)| {
             let found = members.next_if(|(m, _)| m.id.name == *name && m.weight == *weight);
-            found.map_or(NOBODY, |(_, number)| number)
+            found.map_or(NO_NODE, |(_, index)| index)
         };
-        let numbers: Vec<u16> = self.nodes.iter().map(number_of).collect();
-        let fits = members.peek().is_none() && self.firsts.len() == usize::from(slots);
-        (fits && 2 * view.len() >= self.nodes.len()).then(|| self.place_by(&numbers, view))
+        let indexes: Vec<u16> = self.nodes.iter().map(index_of).collect();
+        let matches = members.peek().is_none() && self.first_vnodes.len() == usize::from(slots);
+        (matches && 2 * view.len() >= self.nodes.len())
+            .then(|| self.build_placement(&indexes, view))
     }
 
-    /// `numbers`: for each node of the ring, its number in the view, or [`NOBODY`].
-    fn place_by(&self, numbers: &[u16], view: &View) -> Placement {
-        let members = view.members().iter().take(NOBODY.into());
+    /// `indexes`: for each node of the ring, its number in the view, or [`NO_NODE`].
+    fn build_placement(&self, indexes: &[u16], view: &View) -> Placement {
+        let members = view.members().iter().take(NO_NODE.into());
         let nodes: Vec<_> = members.map(|m| m.id.incarnation).collect();
-        let mut table = Vec::with_capacity(self.firsts.len());
-        for slots in self.firsts.chunk_by(|one, next| one == next) {
+        let mut table = Vec::with_capacity(self.first_vnodes.len());
+        for slots in self.first_vnodes.chunk_by(|one, next| one == next) {
             let (before, from) = self.order.split_at(slots[0] as usize);
-            let clockwise = from.iter().chain(before).map(|node| numbers[usize::from(*node)]);
+            let clockwise = from.iter().chain(before).map(|node| indexes[usize::from(*node)]);
             table.resize(table.len() + slots.len(), row_of(clockwise, nodes.len()));
         }
         Placement { nodes, table }
@@ -138,7 +139,7 @@ impl Ring {
 
 /// Where a slot is on the ring. Slots lie at equal distances. If they were hashed, their deviation would add
 /// to that of the entries, and sets of slots couldn't travel as ranges.
-fn place_of(slot: Slot, slots: u16) -> u64 {
+fn slot_position(slot: Slot, slots: u16) -> u64 {
     // This is `(slot << 64) / slots` in two steps. A division of 128 bits is several times slower.
     let (high, slots) = (u64::from(slot.0) << 32, u64::from(slots.max(1)));
     ((high / slots) << 32) | (((high % slots) << 32) / slots)
@@ -146,49 +147,53 @@ fn place_of(slot: Slot, slots: u16) -> u64 {
 
 /// One of a node's entries on the ring.
 #[derive(Clone, Copy, Debug)]
-struct RingEntry {
-    place: u64,
+struct VirtualNode {
+    position: u64,
     /// Number of the node.
     node: u16,
     /// Number of the entry in ring order.
     index: u32,
 }
 
-impl Hash for RingEntry {
+impl Hash for VirtualNode {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(self.place);
+        state.write_u64(self.position);
     }
 }
 
 /// All entries in ring order. If two have the same place, the node's number decides.
-fn sorted_entries(nodes: &[(NodeName, u16)]) -> Vec<RingEntry> {
-    let mut entries = Vec::new();
-    let mut text = Vec::new();
-    for ((name, weight), node) in nodes.iter().zip(0..NOBODY) {
-        for replica in 0..ENTRIES_PER_WEIGHT * u32::from(*weight).max(1) {
-            text.clear();
-            text.extend_from_slice(name.as_str().as_bytes());
-            text.push(0);
-            text.extend_from_slice(&replica.to_le_bytes());
-            entries.push(RingEntry { place: xxh3_64_with_seed(&text, RING_SEED), node, index: 0 });
+fn sorted_vnodes(nodes: &[(NodeName, u16)]) -> Vec<VirtualNode> {
+    let mut vnodes = Vec::new();
+    let mut hash_input = Vec::new();
+    for ((name, weight), node) in nodes.iter().zip(0..NO_NODE) {
+        for vnode_number in 0..VNODES_PER_WEIGHT * u32::from(*weight).max(1) {
+            hash_input.clear();
+            hash_input.extend_from_slice(name.as_str().as_bytes());
+            hash_input.push(0);
+            hash_input.extend_from_slice(&vnode_number.to_le_bytes());
+            vnodes.push(VirtualNode {
+                position: xxh3_64_with_seed(&hash_input, RING_SEED),
+                node,
+                index: 0,
+            });
         }
     }
-    entries.sort_unstable_by_key(|entry| u128::from(entry.place) << 16 | u128::from(entry.node));
-    for (index, entry) in (0..).zip(&mut entries) {
-        entry.index = index;
+    vnodes.sort_unstable_by_key(|vnode| u128::from(vnode.position) << 16 | u128::from(vnode.node));
+    for (index, vnode) in (0..).zip(&mut vnodes) {
+        vnode.index = index;
     }
-    entries
+    vnodes
 }
 
-/// The first different nodes in `entries`. There are `nodes` different ones in all.
-fn row_of(entries: impl Iterator<Item = u16>, nodes: usize) -> Row {
-    let (mut row, mut len) = ([NOBODY; PREFERENCE_LEN], 0);
-    for node in entries {
-        // This also passes over `NOBODY`, because the row has a free place.
+/// The first different nodes in `vnodes`. There are `nodes` different ones in all.
+fn row_of(vnodes: impl Iterator<Item = u16>, nodes: usize) -> Row {
+    let (mut row, mut len) = ([NO_NODE; PREFERENCE_LIST_LEN], 0);
+    for node in vnodes {
+        // This also passes over `NO_NODE`, because the row has a free place.
         if !row.contains(&node) {
             row[len] = node;
             len += 1;
-            if len == nodes.min(PREFERENCE_LEN) {
+            if len == nodes.min(PREFERENCE_LIST_LEN) {
                 break;
             }
         }
@@ -197,9 +202,9 @@ fn row_of(entries: impl Iterator<Item = u16>, nodes: usize) -> Row {
 }
 
 /// A place that is looked up on the ring.
-struct RingPlace(u64);
+struct RingPosition(u64);
 
-impl Hash for RingPlace {
+impl Hash for RingPosition {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.0);
     }
@@ -208,18 +213,18 @@ impl Hash for RingPlace {
 /// Returns the one number that it is given. Entries and places are hashes already, and the ring's own hash
 /// may differ between machines.
 #[derive(Clone, Copy, Debug, Default)]
-struct AsIs;
+struct BuildIdentityHasher;
 
-impl BuildHasher for AsIs {
-    type Hasher = Number;
-    fn build_hasher(&self) -> Number {
-        Number(0)
+impl BuildHasher for BuildIdentityHasher {
+    type Hasher = IdentityHasher;
+    fn build_hasher(&self) -> IdentityHasher {
+        IdentityHasher(0)
     }
 }
 
-struct Number(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Number {
+impl Hasher for IdentityHasher {
     fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = self.0 << 8 | u64::from(*byte);

@@ -35,7 +35,7 @@ pub type Names = Vec<NameHash>;
 
 /// The cluster as one node sees it at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct QuorumSight<'a> {
+pub struct QuorumObservation<'a> {
     /// This node.
     pub me: Incarnation,
     /// Whether this node's own ticks come late. Its sight of the cluster may then be old.
@@ -65,14 +65,15 @@ impl Quorum {
     }
 
     /// Takes in what is seen, and returns whether this node may serve.
-    pub fn observe(&mut self, now: Millis, sight: QuorumSight<'_>) -> bool {
-        let QuorumSight { me, stalled, view, .. } = sight;
-        let leaving = sorted(sight.leaving.iter());
+    pub fn observe(&mut self, now: Millis, observation: QuorumObservation<'_>) -> bool {
+        let QuorumObservation { me, stalled, view, .. } = observation;
+        let leaving = sorted(observation.leaving.iter());
         let seen = sorted(view.members().iter().map(|member| &member.id.name));
-        self.stable = without(&self.stable, &leaving);
-        let others = sight.gossiped.iter().filter(|(node, _)| *node != me && view.contains(*node));
+        self.stable = without_leaving(&self.stable, &leaving);
+        let others =
+            observation.gossiped.iter().filter(|(node, _)| *node != me && view.contains(*node));
         let others: BTreeMap<_, _> =
-            others.map(|(node, stable)| (*node, without(stable, &leaving))).collect();
+            others.map(|(node, stable)| (*node, without_leaving(stable, &leaving))).collect();
         let remembers = |node: Incarnation| {
             let stable = if node == me { Some(&self.stable) } else { others.get(&node) };
             stable.is_some_and(|it| !it.is_empty()) || mutant::without(Rule::RestartedDontVote)
@@ -81,14 +82,14 @@ impl Quorum {
         let voters = sorted(voters.map(|member| &member.id.name));
         let counted: BTreeSet<Names> =
             others.values().flatten().chain(&self.stable).cloned().collect();
-        let known = counted.iter().map(Vec::len).sum::<usize>() + seen.len() <= NAMES_MAX;
+        let within_limit = counted.iter().map(Vec::len).sum::<usize>() + seen.len() <= NAMES_MAX;
         let has_majority = match counted.is_empty() {
-            true => seen.len() > sight.missing_seeds || mutant::without(Rule::OutnumberSeeds),
-            false => {
-                counted.iter().all(|stable| holds_most(&voters, stable) || holds_all(&seen, stable))
-            }
+            true => seen.len() > observation.missing_seeds || mutant::without(Rule::OutnumberSeeds),
+            false => counted
+                .iter()
+                .all(|stable| contains_majority(&voters, stable) || contains_all(&seen, stable)),
         };
-        if seen.is_empty() || !known || !has_majority {
+        if seen.is_empty() || !within_limit || !has_majority {
             self.unchanged = None;
             return false;
         }
@@ -97,19 +98,19 @@ impl Quorum {
             let knows = |stable: &BTreeSet<Names>| stable.is_empty() || stable.contains(&seen);
             let all_know = others.values().chain([&self.stable]).all(knows);
             self.stable = if all_know { BTreeSet::new() } else { counted };
-            self.learn(now, seen);
+            self.update_stable(now, seen);
         }
         true
     }
 
     /// Remembers a view that may serve, at once or later on.
-    fn learn(&mut self, now: Millis, seen: Names) {
+    fn update_stable(&mut self, now: Millis, seen: Names) {
         let since = match self.unchanged.take() {
             Some((same, since)) if same == seen => since,
             _ => now,
         };
-        let all_there = self.stable.iter().all(|stable| holds_all(&seen, stable));
-        if all_there || now.since(since) >= STABLE_AFTER_MS {
+        let all_present = self.stable.iter().all(|stable| contains_all(&seen, stable));
+        if all_present || now.since(since) >= STABLE_AFTER_MS {
             self.stable.insert(seen.clone());
         }
         self.unchanged = Some((seen, since));
@@ -123,17 +124,17 @@ fn sorted<'a>(names: impl Iterator<Item = &'a NodeName>) -> Names {
 }
 
 /// These stable memberships without the nodes that leave.
-fn without(stable: &BTreeSet<Names>, leaving: &Names) -> BTreeSet<Names> {
+fn without_leaving(stable: &BTreeSet<Names>, leaving: &Names) -> BTreeSet<Names> {
     let stays = |name: &NameHash| leaving.binary_search(name).is_err();
     let stable = stable.iter().map(|names| names.iter().copied().filter(stays).collect());
     stable.filter(|names: &Names| !names.is_empty()).collect()
 }
 
-fn holds_all(seen: &Names, stable: &Names) -> bool {
+fn contains_all(seen: &Names, stable: &Names) -> bool {
     stable.iter().all(|name| seen.binary_search(name).is_ok())
 }
 
 /// Whether these nodes are more than half of a stable membership.
-fn holds_most(seen: &Names, stable: &Names) -> bool {
+fn contains_majority(seen: &Names, stable: &Names) -> bool {
     2 * stable.iter().filter(|name| seen.binary_search(name).is_ok()).count() > stable.len()
 }

@@ -10,9 +10,9 @@ pub(crate) fn ranges_by_term(slots: impl IntoIterator<Item = (Slot, u64)>) -> Ve
     for (slot, term) in slots {
         terms.entry(term).or_default().push(slot);
     }
-    let in_ranges =
+    let to_ranges =
         |(term, slots)| ranges(slots).into_iter().map(move |slots| RangeTerm { slots, term });
-    terms.into_iter().flat_map(in_ranges).collect()
+    terms.into_iter().flat_map(to_ranges).collect()
 }
 
 /// Joins slots, given in order, to ranges.
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_join_neighbours() {
+    fn adjacent_slots_are_coalesced() {
         let range = |first, last| SlotRange { first: Slot(first), last: Slot(last) };
         let slots = [1, 2, 3, 7, 9, 10].map(Slot);
         assert_eq!(ranges(slots), [range(1, 3), range(7, 7), range(9, 10)]);

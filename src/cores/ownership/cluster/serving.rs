@@ -36,18 +36,18 @@ pub enum Serving {
 
 impl Serving {
     /// Whether the node may claim and acknowledge.
-    pub fn allowed(self) -> bool {
+    pub fn is_allowed(self) -> bool {
         self != Self::No
     }
 
     /// How many nodes must hold something before it is acknowledged, if there are to be `copies` and `seen`
     /// nodes are in the view. Only a standalone or degraded node is content with the nodes that it sees.
-    pub fn required(self, copies: u8, seen: usize) -> usize {
+    pub fn required_replicas(self, copies: u8, view_size: usize) -> usize {
         let copies = usize::from(copies.max(1));
         match self {
             Self::No => 0,
             Self::Full => copies,
-            Self::Standalone | Self::Degraded => seen.clamp(1, copies),
+            Self::Standalone | Self::Degraded => view_size.clamp(1, copies),
         }
     }
 }
@@ -55,7 +55,7 @@ impl Serving {
 /// How a node behaves if its view has fewer nodes than there are copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Degraded {
+pub enum DegradedPolicy {
     /// It serves if it sees at least half of the stable membership. After an even split, both halves do so,
     /// and are united when they meet again.
     #[default]
@@ -68,7 +68,7 @@ pub enum Degraded {
 
 /// The cluster as membership sees it at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Sight<'a> {
+pub struct Observation<'a> {
     /// How many nodes are to hold each slot now.
     pub copies: u8,
     /// The nodes that count for the placement.
@@ -76,21 +76,21 @@ pub struct Sight<'a> {
     /// The live nodes that want to enter the view.
     pub joining: &'a [Member],
     /// Whether there is a seed that isn't this node itself.
-    pub seeded: bool,
+    pub has_seeds: bool,
     /// Whether there is a working link to a peer.
-    pub linked: bool,
+    pub has_link: bool,
     /// Whether this node's own ticks come late. Its sight of the cluster may then be old.
     pub stalled: bool,
     /// Whether all slots that this node owns have all their copies.
-    pub repaired: bool,
+    pub fully_replicated: bool,
     /// False if this node may not serve because its part of the cluster is too small, however many nodes it
     /// sees.
-    pub majority: bool,
+    pub has_majority: bool,
     /// The names of the nodes that have announced that they leave.
     pub leaving: &'a [NodeName],
 }
 
-impl<'a> Sight<'a> {
+impl<'a> Observation<'a> {
     /// The names of the nodes that are in the view or join.
     fn present(self) -> impl Iterator<Item = &'a NodeName> {
         names_of(self.view).chain(self.joining.iter().map(|member| &member.id.name))
@@ -100,7 +100,7 @@ impl<'a> Sight<'a> {
 /// Decides whether this node may serve, and remembers the stable membership for it.
 #[derive(Clone, Debug)]
 pub struct ServingGate {
-    degraded: Degraded,
+    degraded: DegradedPolicy,
     /// Whether a peer was ever linked or seen. Then this node is no cluster of its own any more.
     had_peer: bool,
     had_link: bool,
@@ -119,7 +119,7 @@ pub struct ServingGate {
 
 impl ServingGate {
     /// A gate of a node that has seen nothing yet.
-    pub fn new(degraded: Degraded) -> Self {
+    pub fn new(degraded: DegradedPolicy) -> Self {
         Self {
             degraded,
             had_peer: false,
@@ -133,7 +133,7 @@ impl ServingGate {
     }
 
     /// Lets a node go by the stable membership that it had before all nodes were down.
-    pub fn remember(&mut self, stable: BTreeSet<NodeName>) {
+    pub fn restore(&mut self, stable: BTreeSet<NodeName>) {
         self.had_link = !stable.is_empty();
         self.had_peer = stable.len() > 1;
         self.stable = stable;
@@ -142,23 +142,23 @@ impl ServingGate {
 
     /// Takes in what is seen, and returns whether this node may serve. Call this whenever something of it
     /// changes, and about every 100 ms for what depends on time alone.
-    pub fn observe(&mut self, now: Millis, sight: Sight<'_>) -> Serving {
-        self.had_link |= sight.linked;
-        self.had_peer |= sight.linked || sight.view.len() > 1;
-        for name in sight.leaving {
+    pub fn observe(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
+        self.had_link |= observation.has_link;
+        self.had_peer |= observation.has_link || observation.view.len() > 1;
+        for name in observation.leaving {
             self.stable.remove(name);
             self.newcomers.remove(name);
             self.last_full.remove(name);
         }
-        self.note_newcomers(now, sight);
-        if sight.stalled {
+        self.track_newcomers(now, observation);
+        if observation.stalled {
             // After a stall, both times begin anew.
             self.unchanged = None;
             self.enough_since = None;
             return Serving::No;
         }
-        let serving = self.judge(now, sight);
-        self.learn(now, sight, serving);
+        let serving = self.evaluate(now, observation);
+        self.update_stable(now, observation, serving);
         serving
     }
 
@@ -167,93 +167,101 @@ impl ServingGate {
         self.stable.iter()
     }
 
-    fn note_newcomers(&mut self, now: Millis, sight: Sight<'_>) {
+    fn track_newcomers(&mut self, now: Millis, observation: Observation<'_>) {
         // A node without a stable membership has no half to count.
-        if self.stable.is_empty() || without(Rule::NewcomersCount) {
+        if self.stable.is_empty() || without(Rule::JoiningNodesCount) {
             return;
         }
         let is_new =
-            |name: &&NodeName| !self.stable.contains(*name) && !sight.leaving.contains(name);
-        self.newcomers.extend(sight.present().filter(is_new).map(|name| (name.clone(), now)));
+            |name: &&NodeName| !self.stable.contains(*name) && !observation.leaving.contains(name);
+        self.newcomers.extend(observation.present().filter(is_new).map(|name| (name.clone(), now)));
     }
 
-    fn judge(&mut self, now: Millis, sight: Sight<'_>) -> Serving {
-        let waits_for_link = sight.seeded && !self.had_link;
-        if waits_for_link || sight.view.is_empty() || !sight.majority {
+    fn evaluate(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
+        let waits_for_link = observation.has_seeds && !self.had_link;
+        if waits_for_link || observation.view.is_empty() || !observation.has_majority {
             self.enough_since = None;
             return Serving::No;
         }
-        if sight.view.len() >= usize::from(sight.copies) {
+        if observation.view.len() >= usize::from(observation.copies) {
             self.enough_since = None;
             return Serving::Full;
         }
-        if !sight.seeded && !self.had_peer {
+        if !observation.has_seeds && !self.had_peer {
             return Serving::Standalone;
         }
-        if !self.sees_enough(sight) {
+        if !self.sees_enough(observation) {
             self.enough_since = None;
             return Serving::No;
         }
         let since = *self.enough_since.get_or_insert(now);
-        if now.since(since) >= DEGRADED_AFTER_MS || self.sees_all(sight) {
+        if now.since(since) >= DEGRADED_AFTER_MS || self.sees_all(observation) {
             return Serving::Degraded;
         }
         Serving::No
     }
 
-    fn sees_enough(&self, sight: Sight<'_>) -> bool {
+    fn sees_enough(&self, observation: Observation<'_>) -> bool {
         match self.degraded {
-            Degraded::Refuse => false,
-            Degraded::Accept => true,
-            Degraded::Half => {
-                let half = !self.stable.is_empty() && self.holds_half_of_stable(sight.view);
-                half && self.sees_half_with_newcomers(sight) || self.sees_all(sight)
+            DegradedPolicy::Refuse => false,
+            DegradedPolicy::Accept => true,
+            DegradedPolicy::Half => {
+                let half =
+                    !self.stable.is_empty() && self.contains_half_of_stable(observation.view);
+                half && self.sees_half_with_newcomers(observation) || self.sees_all(observation)
             }
         }
     }
 
     /// Whether only nodes are missing that have announced that they leave. Then there is nothing to wait for.
-    fn sees_all(&self, sight: Sight<'_>) -> bool {
+    fn sees_all(&self, observation: Observation<'_>) -> bool {
         let known = self.stable.iter().chain(&self.last_full);
         let count = known.clone().count();
-        count > 0 && count_in(sight.view, known) == count && self.missing_newcomers(sight) == 0
+        count > 0
+            && count_in(observation.view, known) == count
+            && self.missing_newcomers(observation) == 0
     }
 
-    fn sees_half_with_newcomers(&self, sight: Sight<'_>) -> bool {
+    fn sees_half_with_newcomers(&self, observation: Observation<'_>) -> bool {
         let all = self.stable.len() + self.newcomers.len();
-        let missing = self.stable.len() - count_in(sight.view, self.stable.iter());
-        2 * (missing + self.missing_newcomers(sight)) <= all
+        let missing = self.stable.len() - count_in(observation.view, self.stable.iter());
+        2 * (missing + self.missing_newcomers(observation)) <= all
     }
 
-    fn missing_newcomers(&self, sight: Sight<'_>) -> usize {
-        self.newcomers.keys().filter(|name| sight.present().all(|other| other != *name)).count()
+    fn missing_newcomers(&self, observation: Observation<'_>) -> usize {
+        self.newcomers
+            .keys()
+            .filter(|name| observation.present().all(|other| other != *name))
+            .count()
     }
 
-    fn holds_half_of_stable(&self, view: &View) -> bool {
+    fn contains_half_of_stable(&self, view: &View) -> bool {
         2 * count_in(view, self.stable.iter()) >= self.stable.len()
     }
 
-    fn learn(&mut self, now: Millis, sight: Sight<'_>, serving: Serving) {
-        let hash = sight.view.hash();
+    fn update_stable(&mut self, now: Millis, observation: Observation<'_>, serving: Serving) {
+        let hash = observation.view.hash();
         let since = match self.unchanged {
             Some((same, since)) if same == hash => since,
             _ => now,
         };
         self.unchanged = Some((hash, since));
-        let names = || names_of(sight.view).filter(|name| !sight.leaving.contains(name)).cloned();
+        let names = || {
+            names_of(observation.view).filter(|name| !observation.leaving.contains(name)).cloned()
+        };
         match serving {
             // The node is alone by configuration, so it is the whole cluster.
             Serving::Standalone => self.stable = names().collect(),
             Serving::Full => {
                 self.last_full = names().collect();
-                if sight.repaired && now.since(since) >= STABLE_AFTER_MS {
-                    if !self.holds_half_of_stable(sight.view) {
+                if observation.fully_replicated && now.since(since) >= STABLE_AFTER_MS {
+                    if !self.contains_half_of_stable(observation.view) {
                         self.stable.extend(names());
                     } else {
                         self.stable = names().collect();
                     }
-                    self.newcomers.retain(|name, seen| {
-                        !self.stable.contains(name) && now.since(*seen) < STABLE_AFTER_MS
+                    self.newcomers.retain(|name, last_seen| {
+                        !self.stable.contains(name) && now.since(*last_seen) < STABLE_AFTER_MS
                     });
                 }
             }

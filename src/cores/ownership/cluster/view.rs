@@ -86,9 +86,9 @@ impl NameHash {
 
 /// An incarnation in the lists of nodes that members wait for. It is short, like a `NameHash`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Awaited(pub u32);
+pub struct IncarnationHash(pub u32);
 
-impl Awaited {
+impl IncarnationHash {
     /// The short form of an incarnation: a contract of the cluster.
     pub fn of(node: Incarnation) -> Self {
         Self(xxh3_64(&node.0.to_le_bytes()) as u32)
@@ -99,17 +99,17 @@ impl Awaited {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Links {
     /// The members to which it has a working link, sorted. Earlier versions gossip this.
-    With(Vec<NameHash>),
+    Only(Vec<NameHash>),
     /// The members to which it has none, sorted. A cluster at rest has no such list.
-    AllBut(Vec<NameHash>),
+    AllExcept(Vec<NameHash>),
 }
 
 impl Links {
     /// Whether there is a link to the member of this name.
-    pub fn reach(&self, name: NameHash) -> bool {
+    pub fn reaches(&self, name: NameHash) -> bool {
         match self {
-            Self::With(names) => names.binary_search(&name).is_ok(),
-            Self::AllBut(names) => names.binary_search(&name).is_err(),
+            Self::Only(names) => names.binary_search(&name).is_ok(),
+            Self::AllExcept(names) => names.binary_search(&name).is_err(),
         }
     }
 }
@@ -122,7 +122,7 @@ pub struct Candidate {
     /// Its links.
     pub links: Links,
     /// The nodes that left the view and that it doesn't trust again yet, sorted. It *waits* for these.
-    pub awaits: Vec<Awaited>,
+    pub distrusted: Vec<IncarnationHash>,
 }
 
 impl View {
@@ -137,7 +137,7 @@ impl View {
         let mut names: Vec<(NameHash, usize)> =
             (0..candidates.len()).map(|index| (name_of(index), index)).collect();
         names.sort_unstable();
-        let known = |name: NameHash| {
+        let indexes_of = |name: NameHash| {
             let from = names.partition_point(|(other, _)| *other < name);
             names[from..]
                 .iter()
@@ -146,22 +146,22 @@ impl View {
         };
         // How many others each candidate reaches, and how many reach it. At first, a candidate that lists missing links
         // reaches all others, and any other one reaches nobody. Then each entry of the lists counts.
-        let reaches_rest = |one: &&Candidate| matches!(one.links, Links::AllBut(_));
-        let generous = candidates.iter().filter(reaches_rest).count();
-        let first = |one: &Candidate| match reaches_rest(&one) {
-            true => (others, generous - 1),
-            false => (0, generous),
+        let lists_missing = |candidate: &&Candidate| matches!(candidate.links, Links::AllExcept(_));
+        let reach_all_count = candidates.iter().filter(lists_missing).count();
+        let initial_counts = |candidate: &Candidate| match lists_missing(&candidate) {
+            true => (others, reach_all_count - 1),
+            false => (0, reach_all_count),
         };
-        let mut counts: Vec<(usize, usize)> = candidates.iter().map(first).collect();
+        let mut counts: Vec<(usize, usize)> = candidates.iter().map(initial_counts).collect();
         for (index, candidate) in candidates.iter().enumerate() {
-            let (listed, count): (_, fn(usize) -> usize) = match &candidate.links {
-                Links::With(linked) => (linked, |number| number + 1),
-                Links::AllBut(unlinked) => (unlinked, |number| number - 1),
+            let (listed, adjust): (_, fn(usize) -> usize) = match &candidate.links {
+                Links::Only(linked) => (linked, |number| number + 1),
+                Links::AllExcept(unlinked) => (unlinked, |number| number - 1),
             };
-            let listed = listed.iter().flat_map(|name| known(*name));
+            let listed = listed.iter().flat_map(|name| indexes_of(*name));
             for other in listed.filter(|other| *other != index) {
-                counts[index].0 = count(counts[index].0);
-                counts[other].1 = count(counts[other].1);
+                counts[index].0 = adjust(counts[index].0);
+                counts[other].1 = adjust(counts[other].1);
             }
         }
         let qualifies =
@@ -171,19 +171,25 @@ impl View {
     }
 
     /// Returns this view without the members that are still distrusted: more than half of the view's members have
-    /// them in their lists ([`Candidate::awaits`]). `own` is this node with its list, which is newer than its gossip.
+    /// them in their lists ([`Candidate::distrusted`]). `own` is this node with its list, which is newer than its gossip.
     /// When a split ends, the nodes of both parts first take the greater part as the view. Later, they all let the
     /// other nodes in at the same time.
-    pub fn agreed(&self, candidates: &[Candidate], own: (Incarnation, &[Awaited])) -> Self {
-        let (me, mine) = own;
+    pub fn without_distrusted(
+        &self,
+        candidates: &[Candidate],
+        own: (Incarnation, &[IncarnationHash]),
+    ) -> Self {
+        let (me, own_list) = own;
         let voters = candidates.iter().filter(|c| self.contains(c.member.id.incarnation));
-        let lists = voters.map(|c| if c.member.id.incarnation == me { mine } else { &c.awaits });
-        let mut votes = BTreeMap::<Awaited, usize>::new();
-        for same in lists.flat_map(|list| list.chunk_by(Awaited::eq)) {
+        let lists =
+            voters.map(|c| if c.member.id.incarnation == me { own_list } else { &c.distrusted });
+        let mut votes = BTreeMap::<IncarnationHash, usize>::new();
+        for same in lists.flat_map(|list| list.chunk_by(IncarnationHash::eq)) {
             *votes.entry(same[0]).or_default() += 1;
         }
-        let waiting = |m: &Member| votes.get(&Awaited::of(m.id.incarnation)).copied().unwrap_or(0);
-        Self::new(self.members.iter().filter(|m| 2 * waiting(m) <= self.len()).cloned())
+        let votes_against =
+            |m: &Member| votes.get(&IncarnationHash::of(m.id.incarnation)).copied().unwrap_or(0);
+        Self::new(self.members.iter().filter(|m| 2 * votes_against(m) <= self.len()).cloned())
     }
 
     /// The qualified candidates; if there is none, all of them.

@@ -1,6 +1,6 @@
 //! The data that a node holds: streams of publications, records of users, and values.
-pub mod holding;
-pub(crate) mod rare;
+pub(crate) mod lazy_box;
+pub mod slot_data;
 pub mod stream;
 pub mod user;
 pub mod values;

@@ -5,34 +5,35 @@
 //! While the cluster has nodes of version 4, tables have no history. They are merged by stamps alone, and only
 //! tombstones keep deleted values away.
 mod changes;
+mod expiry;
 mod history;
-mod merging;
+mod merge;
 mod replies;
 #[cfg(test)]
 mod tests;
-mod time;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::mutant::{Rule, without};
-use crate::ownership::data::holding::ALLOCATION;
-use crate::ownership::data::rare::HasNothing;
+use crate::ownership::data::lazy_box::HasEmpty;
+use crate::ownership::data::slot_data::ALLOC_OVERHEAD;
 use crate::protocol::ids::Epoch;
-use crate::protocol::peer::{TableVersion, ValueCopy, ValueHistory, ValuesCopy};
+use crate::protocol::peer::{TableVersion, ValueHistory, ValueSnapshot, ValuesSnapshot};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 use crate::protocol::value::{
-    KeySpace, LISTED_MAX, QueueName, StoredValue, ValueAnswer, ValueKey, ValueState, ValueVersion,
+    KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey, ValueResponse, ValueState,
+    ValueVersion,
 };
 use crate::small_map::SmallMap;
-use changes::EarlyChanges;
+use changes::BufferedChanges;
+pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
 pub use history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
-pub use replies::{KeptReplies, REPLY_MS};
-pub use time::{STALE_VALUES_MS, TOMBSTONE_MS};
+pub use replies::{REPLY_TTL_MS, ReplyCache};
 
 /// Bytes of a key in a map beside its name and content. A third of a map's nodes is empty.
-const KEY_BYTES: usize = size_of::<(ValueKey, LastChange)>() / 2 * 3 + 4 * ALLOCATION;
+const KEY_OVERHEAD_BYTES: usize = size_of::<(ValueKey, LastChange)>() / 2 * 3 + 4 * ALLOC_OVERHEAD;
 
 /// The last change of a key.
 #[derive(Clone, Debug)]
@@ -41,16 +42,16 @@ struct LastChange {
     /// Empty in a tombstone.
     bytes: Bytes,
     /// When the value ends, or has ended. For a job that waits, until when it is lent.
-    end: Option<Millis>,
-    /// See [`ValueCopy::in_transaction`].
+    expires_at: Option<Millis>,
+    /// See [`ValueSnapshot::in_transaction`].
     in_transaction: bool,
     /// Whether this node has made the tombstone by its own clock.
     has_expired: bool,
 }
 
 impl LastChange {
-    fn weight(&self, key: &ValueKey) -> usize {
-        KEY_BYTES + key.name().len() + self.bytes.len()
+    fn memory_size(&self, key: &ValueKey) -> usize {
+        KEY_OVERHEAD_BYTES + key.name().len() + self.bytes.len()
     }
 
     fn fingerprint(&self, key: &ValueKey) -> u64 {
@@ -61,7 +62,7 @@ impl LastChange {
 
     /// The value as it is now, if this isn't a tombstone.
     fn value(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
-        let ttl_ms = self.end.map(|end| end.since(now));
+        let ttl_ms = self.expires_at.map(|expires_at| expires_at.since(now));
         let ttl_ms = match (ttl_ms, key.space()) {
             (Some(0), KeySpace::Jobs) => None,
             (Some(0), _) => return None,
@@ -79,50 +80,50 @@ pub struct ValueTable {
     history: Option<ValueHistory>,
     /// Changes up to this stamp are known to be committed.
     committed: Stamp,
-    early: Option<Box<EarlyChanges>>,
+    buffered: Option<Box<BufferedChanges>>,
     /// Values may stay here for some seconds after their end.
     live: SmallMap<ValueKey, LastChange>,
     /// The tombstones. They stand apart, so that no search for a job or a key passes them.
-    gone: SmallMap<ValueKey, LastChange>,
-    replies: KeptReplies,
+    tombstones: SmallMap<ValueKey, LastChange>,
+    replies: ReplyCache,
     bytes: usize,
     /// The sum of the fingerprints of all keys.
     keys_fingerprint: u64,
     /// Before this time, no value ends and no tombstone can be forgotten.
-    due: Millis,
+    next_expiry: Millis,
     /// No tombstone is forgotten before this time.
-    kept_until: Millis,
+    keep_tombstones_until: Millis,
     /// When this node last owned the slot or was to hold it.
-    touched: Millis,
+    touched_at: Millis,
 }
 
-impl HasNothing for ValueTable {
-    const NOTHING: &'static Self = &Self {
+impl HasEmpty for ValueTable {
+    const EMPTY: &'static Self = &Self {
         epoch: Epoch::NONE,
         history: None,
         committed: Stamp { epoch: Epoch::NONE, index: 0 },
-        early: None,
+        buffered: None,
         live: SmallMap::new(),
-        gone: SmallMap::new(),
-        replies: KeptReplies::new(),
+        tombstones: SmallMap::new(),
+        replies: ReplyCache::new(),
         bytes: 0,
         keys_fingerprint: 0,
-        due: Millis(u64::MAX),
-        kept_until: Millis(0),
-        touched: Millis(0),
+        next_expiry: Millis(u64::MAX),
+        keep_tombstones_until: Millis(0),
+        touched_at: Millis(0),
     };
 }
 
 impl Default for ValueTable {
     fn default() -> Self {
-        Self::NOTHING.clone()
+        Self::EMPTY.clone()
     }
 }
 
 /// Compares the changes, and whether there is anything else. Each node counts times by itself.
 impl PartialEq for ValueTable {
     fn eq(&self, other: &Self) -> bool {
-        let summary = |it: &Self| (it.fingerprint(), it.is_empty(), it.has_early_changes());
+        let summary = |it: &Self| (it.fingerprint(), it.is_empty(), it.has_buffered_changes());
         summary(self) == summary(other)
     }
 }
@@ -133,25 +134,25 @@ impl ValueTable {
     pub fn is_empty(&self) -> bool {
         self.history.is_none()
             && self.live.is_empty()
-            && self.gone.is_empty()
+            && self.tombstones.is_empty()
             && self.replies.is_empty()
     }
 
     /// Roughly the bytes that all of it takes in memory.
     pub fn bytes(&self) -> usize {
-        let early = self.early.as_deref().map_or(0, EarlyChanges::bytes);
+        let buffered = self.buffered.as_deref().map_or(0, BufferedChanges::bytes);
         let history = self.history.as_ref().map_or(0, ValueHistory::bytes);
         match self.is_empty() {
-            true => early,
-            false => size_of::<Self>() + self.bytes + self.replies.bytes() + history + early,
+            true => buffered,
+            false => size_of::<Self>() + self.bytes + self.replies.bytes() + history + buffered,
         }
     }
 
     /// Whether the counted bytes are right. Slow: for tests and checkers.
-    pub fn is_weighed(&self) -> bool {
-        let all = self.live.iter().chain(&self.gone);
-        self.bytes == all.map(|(key, last)| last.weight(key)).sum::<usize>()
-            && self.replies.is_weighed()
+    pub fn is_size_consistent(&self) -> bool {
+        let all = self.live.iter().chain(&self.tombstones);
+        self.bytes == all.map(|(key, last)| last.memory_size(key)).sum::<usize>()
+            && self.replies.is_size_consistent()
     }
 
     /// Equal changes have the same fingerprint on every node. It is 0 if there are none.
@@ -180,7 +181,7 @@ impl ValueTable {
     }
 
     /// The replies that operations got.
-    pub fn replies(&self) -> &KeptReplies {
+    pub fn replies(&self) -> &ReplyCache {
         &self.replies
     }
 
@@ -209,7 +210,7 @@ impl ValueTable {
     pub fn has_expired(&self, key: &ValueKey, now: Millis) -> bool {
         let has_expired = match self.live.get(key) {
             Some(last) => last.value(key, now).is_none(),
-            None => self.gone.get(key).is_some_and(|last| last.has_expired),
+            None => self.tombstones.get(key).is_some_and(|last| last.has_expired),
         };
         has_expired && !without(Rule::ExpiryIsLogged)
     }
@@ -217,8 +218,8 @@ impl ValueTable {
     fn look_up(&self, key: &ValueKey, now: Millis) -> (ValueState, Option<&LastChange>) {
         let live = self.live.get(key);
         let value = live.and_then(|last| last.value(key, now));
-        let last = live.or_else(|| self.gone.get(key));
-        let version = ValueVersion { stamp: last.map(|it| it.stamp), is_there: value.is_some() };
+        let last = live.or_else(|| self.tombstones.get(key));
+        let version = ValueVersion { stamp: last.map(|it| it.stamp), exists: value.is_some() };
         (ValueState { version, value }, last)
     }
 
@@ -229,74 +230,88 @@ impl ValueTable {
 
     /// The first job of a queue that isn't lent.
     pub fn next_job(&self, queue: &QueueName, now: Millis) -> Option<&ValueKey> {
-        let before_all = queue.job(Stamp { epoch: Epoch::NONE, index: 0 });
-        let mut jobs = self.live.behind(&before_all).take_while(|(key, _)| queue.has(key));
-        jobs.find(|(_, last)| last.end.is_none_or(|lent| lent <= now)).map(|(key, _)| key)
+        let lower_bound = queue.job_key(Stamp { epoch: Epoch::NONE, index: 0 });
+        let mut jobs =
+            self.live.iter_after(&lower_bound).take_while(|(key, _)| queue.contains(key));
+        jobs.find(|(_, last)| last.expires_at.is_none_or(|reserved_until| reserved_until <= now))
+            .map(|(key, _)| key)
     }
 
     /// The keys of a space that have values, from a place on.
-    pub fn list(&self, space: KeySpace, from: u32, now: Millis) -> ValueAnswer {
-        let first = ValueKey::first_at(space, from);
+    pub fn list(&self, space: KeySpace, from: u32, now: Millis) -> ValueResponse {
+        let first = ValueKey::first_at_cursor(space, from);
         let at_first = self.live.get(&first).map(|last| (&first, last));
-        let all = at_first.into_iter().chain(self.live.behind(&first));
+        let all = at_first.into_iter().chain(self.live.iter_after(&first));
         let mut keys: Vec<ValueKey> = Vec::new();
         for (key, last) in all.take_while(|(key, _)| key.space() == space) {
-            if keys.len() >= LISTED_MAX && keys.last().is_some_and(|it| it.place() < key.place()) {
-                return ValueAnswer::Keys { keys, next: Some(key.place()) };
+            if keys.len() >= LIST_KEYS_MAX
+                && keys.last().is_some_and(|it| it.cursor() < key.cursor())
+            {
+                return ValueResponse::Keys { keys, next: Some(key.cursor()) };
             }
             keys.extend(last.value(key, now).map(|_| key.clone()));
         }
-        ValueAnswer::Keys { keys, next: None }
+        ValueResponse::Keys { keys, next: None }
     }
 
     /// The last change of each key.
-    pub fn copies(&self, now: Millis) -> impl Iterator<Item = ValueCopy> {
-        let copy = move |key: &ValueKey, last: &LastChange, value| ValueCopy {
+    pub fn snapshot_entries(&self, now: Millis) -> impl Iterator<Item = ValueSnapshot> {
+        let to_snapshot = move |key: &ValueKey, last: &LastChange, value| ValueSnapshot {
             key: key.clone(),
             stamp: last.stamp,
             value,
-            gone_ms: last.end.map_or(0, |end| now.since(end)),
+            deleted_ago_ms: last.expires_at.map_or(0, |expires_at| now.since(expires_at)),
             committed: last.stamp <= self.committed,
             in_transaction: last.in_transaction,
         };
-        let live = self.live.iter().map(move |(key, last)| copy(key, last, last.value(key, now)));
-        live.chain(self.gone.iter().map(move |(key, last)| copy(key, last, None)))
+        let live =
+            self.live.iter().map(move |(key, last)| to_snapshot(key, last, last.value(key, now)));
+        live.chain(self.tombstones.iter().map(move |(key, last)| to_snapshot(key, last, None)))
     }
 
     fn last(&self, key: &ValueKey) -> Option<&LastChange> {
-        self.live.get(key).or_else(|| self.gone.get(key))
+        self.live.get(key).or_else(|| self.tombstones.get(key))
     }
 }
 
 // Changes.
 impl ValueTable {
-    /// Takes the later change of each key, and the replies. The gateways of these wait for no operation below `lowest`.
-    fn merge_by_stamps(&mut self, copy: &ValuesCopy, lowest: u64, now: Millis) {
-        self.touched = now;
-        self.replies.merge(copy, self.epoch, lowest, now);
-        self.epoch = self.epoch.max(copy.epoch);
-        copy.values.iter().for_each(|value| self.merge_value(value, now));
+    /// Takes the later change of each key, and the replies. The gateways of these wait for no operation below `lowest_pending`.
+    fn merge_by_stamps(&mut self, snapshot: &ValuesSnapshot, lowest_pending: u64, now: Millis) {
+        self.touched_at = now;
+        self.replies.merge(snapshot, self.epoch, lowest_pending, now);
+        self.epoch = self.epoch.max(snapshot.epoch);
+        snapshot.values.iter().for_each(|value| self.merge_value(value, now));
     }
 
-    fn merge_value(&mut self, copy: &ValueCopy, now: Millis) {
-        let ValueCopy { key, stamp, value, gone_ms, committed, in_transaction } = copy;
+    fn merge_value(&mut self, snapshot: &ValueSnapshot, now: Millis) {
+        let ValueSnapshot {
+            key,
+            stamp,
+            value,
+            deleted_ago_ms: deleted_ms,
+            committed,
+            in_transaction,
+        } = snapshot;
         if *committed {
             self.committed = self.committed.max(*stamp);
         }
         match self.last(key).map(|last| last.stamp) {
-            Some(known) if known >= *stamp && !without(Rule::LaterValue) => return,
+            Some(known) if known >= *stamp && !without(Rule::LaterValueWins) => return,
             Some(_) => self.remove(key),
-            None if value.is_none() && *gone_ms >= TOMBSTONE_MS && !self.has_history() => return,
+            None if value.is_none() && *deleted_ms >= TOMBSTONE_TTL_MS && !self.has_history() => {
+                return;
+            }
             None => {}
         }
-        let (bytes, end) = match value {
+        let (bytes, expires_at) = match value {
             Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
-            None => (Bytes::new(), Some(now - *gone_ms)),
+            None => (Bytes::new(), Some(now - *deleted_ms)),
         };
         let last = LastChange {
             stamp: *stamp,
             bytes,
-            end,
+            expires_at,
             in_transaction: *in_transaction,
             has_expired: false,
         };
@@ -304,16 +319,16 @@ impl ValueTable {
     }
 
     fn insert(&mut self, key: ValueKey, last: LastChange, is_live: bool) {
-        self.bytes += last.weight(&key);
+        self.bytes += last.memory_size(&key);
         self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
-        self.due = self.due.min(time::due(&key, &last, is_live));
-        let map = if is_live { &mut self.live } else { &mut self.gone };
+        self.next_expiry = self.next_expiry.min(expiry::deadline(&key, &last, is_live));
+        let map = if is_live { &mut self.live } else { &mut self.tombstones };
         map.insert(key, last);
     }
 
     fn remove(&mut self, key: &ValueKey) {
-        if let Some(last) = self.live.remove(key).or_else(|| self.gone.remove(key)) {
-            self.bytes -= last.weight(key);
+        if let Some(last) = self.live.remove(key).or_else(|| self.tombstones.remove(key)) {
+            self.bytes -= last.memory_size(key);
             self.keys_fingerprint = self.keys_fingerprint.wrapping_sub(last.fingerprint(key));
         }
     }

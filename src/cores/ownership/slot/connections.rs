@@ -3,9 +3,9 @@
 //! the backend was told of, and tells when they have ended.
 use std::collections::BTreeSet;
 
-use super::attendance::Attendant;
-use super::audience::Audience;
-use super::host::SlotContext;
+use super::node_state::SlotContext;
+use super::presence::PresenceTracker;
+use super::subscribers::Subscribers;
 use crate::mutant::{Rule, without};
 use crate::ownership::data::user::UserRecord;
 use crate::protocol::channel::Channel;
@@ -16,42 +16,47 @@ use crate::protocol::user::UserChange;
 /// until there is room again.
 const CONNECTIONS_MAX: usize = 512;
 
-impl Attendant<'_, '_> {
+impl PresenceTracker<'_, '_> {
     /// Notes the connections of a user that have begun or ended.
-    pub(crate) fn attend_each(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
+    pub(crate) fn sync_connections(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
         if !cx.node.tracks_connections(user) {
             return;
         }
-        let audience = self.slot.notes.audience.as_deref();
-        let here = audience.into_iter().flat_map(|it| it.present(user)).map(|info| info.client);
-        let here: BTreeSet<ClientId> = here.collect();
-        let record = self.slot.holding().and_then(|holding| holding.user(user));
-        let noted: BTreeSet<ClientId> =
+        let subscribers = self.slot.state.subscribers.as_deref();
+        let connected =
+            subscribers.into_iter().flat_map(|it| it.present(user)).map(|info| info.client);
+        let connected: BTreeSet<ClientId> = connected.collect();
+        let record = self.slot.data().and_then(|data| data.user(user));
+        let recorded: BTreeSet<ClientId> =
             record.into_iter().flat_map(UserRecord::connections).collect();
-        let room = CONNECTIONS_MAX.saturating_sub(record.map_or(0, UserRecord::connections_kept));
-        let came = here.difference(&noted).take(room).copied().map(UserChange::Connected);
-        let left = noted.difference(&here).copied().map(UserChange::Disconnected);
-        let (came, left): (Vec<_>, Vec<_>) = (came.collect(), left.collect());
+        let capacity =
+            CONNECTIONS_MAX.saturating_sub(record.map_or(0, UserRecord::connection_field_count));
+        let joined =
+            connected.difference(&recorded).take(capacity).copied().map(UserChange::Connected);
+        let left = recorded.difference(&connected).copied().map(UserChange::Disconnected);
+        let (joined, left): (Vec<_>, Vec<_>) = (joined.collect(), left.collect());
         // A gateway may not have told yet that a client is there.
-        let is_sure = left.is_empty() || !self.slot.notes.may_miss_a_holder(cx.now);
-        let left = left.into_iter().filter(|_| is_sure);
-        let mut changes = left.chain(came);
-        if !changes.all(|change| self.slot.log_user_change(user, change, cx)) || !is_sure {
-            cx.node.agenda.unsure.insert((self.slot.id, user.clone()));
+        let is_certain = left.is_empty() || !self.slot.state.may_miss_replica(cx.now);
+        let left = left.into_iter().filter(|_| is_certain);
+        let mut changes = left.chain(joined);
+        if !changes.all(|change| self.slot.log_user_change(user, change, cx)) || !is_certain {
+            cx.node.pending.connection_rechecks.insert((self.slot.id, user.clone()));
         }
     }
 
     /// Looks at the connections of all users of a slot that was just won.
-    pub(super) fn attend_all_each(&mut self, cx: &mut SlotContext<'_>) {
-        if !cx.node.wanted.connections || without(Rule::NextOwnerLooks) {
+    pub(super) fn sync_all_connections(&mut self, cx: &mut SlotContext<'_>) {
+        if !cx.node.webhook_filter.connections || without(Rule::NewOwnerChecksConnections) {
             return;
         }
-        let here = self.slot.notes.audience.as_deref().into_iter().flat_map(Audience::channels);
-        let records = self.slot.holding().into_iter().flat_map(|holding| holding.users());
-        let noted = records.filter(|(_, record)| record.connections().next().is_some());
-        let users: BTreeSet<Channel> = here.chain(noted.map(|(user, _)| user)).cloned().collect();
+        let connected =
+            self.slot.state.subscribers.as_deref().into_iter().flat_map(Subscribers::channels);
+        let records = self.slot.data().into_iter().flat_map(|data| data.users());
+        let recorded = records.filter(|(_, record)| record.connections().next().is_some());
+        let users: BTreeSet<Channel> =
+            connected.chain(recorded.map(|(user, _)| user)).cloned().collect();
         for user in users {
-            self.attend_each(&user, cx);
+            self.sync_connections(&user, cx);
         }
     }
 }

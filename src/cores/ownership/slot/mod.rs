@@ -1,32 +1,32 @@
 //! One slot: its state (`state.rs`), and all that its owner (`owned.rs`) or a follower does with it. Nothing here knows
-//! another slot. `host.rs` has everything that slots share.
-pub(crate) mod agenda;
-pub mod attendance;
-pub mod audience;
+//! another slot. `node_state.rs` has everything that slots share.
+mod channel_members;
 mod connections;
-pub mod counts;
-mod coverage;
+pub mod counters;
 pub(crate) mod events;
 mod expiry;
-pub(crate) mod following;
+pub(crate) mod follower;
+mod handoff;
 pub mod headroom;
-pub(crate) mod host;
 pub mod journal;
 pub(crate) mod lease;
 pub(crate) mod log;
-mod losing;
-mod merging;
-pub mod out;
-mod owed;
+mod merge;
+pub(crate) mod node_state;
+pub mod output;
 pub(crate) mod owned;
 pub mod parked;
+pub(crate) mod pending;
+mod pending_replies;
+pub mod presence;
 mod refusals;
 pub(crate) mod registry;
 pub mod replication;
 mod requests;
-mod seats;
 pub(crate) mod state;
+mod step_down;
+pub mod subscribers;
+mod takeover;
 pub(crate) mod unsynced;
 mod users;
 pub(crate) mod values;
-mod winning;

@@ -2,11 +2,11 @@
 //! and age are bounded. If there is no room for a request, its sender is told and tries again.
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::ownership::slot::out::Out;
+use crate::ownership::slot::output::Output;
 use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::peer::{Lane, Operation, Outcome, PeerFrame};
 use crate::protocol::time::Millis;
-pub use crate::protocol::time::PARKED_MS;
+pub use crate::protocol::time::PARKED_TIMEOUT_MS;
 
 /// Frames that may wait in all slots together.
 pub const PARKED_MAX: usize = 65_536;
@@ -18,23 +18,23 @@ pub const PARKED_BYTES_MAX: usize = 64 << 20;
 pub struct OwnerRequest {
     /// Its place among all requests to this node. Those of one sender are served in this order, wherever they
     /// have to wait.
-    pub order: u64,
+    pub sequence: u64,
     /// The sender.
     pub from: Incarnation,
     /// The frame.
     pub frame: PeerFrame,
     /// When it came.
-    pub since: Millis,
+    pub received_at: Millis,
 }
 
 impl OwnerRequest {
     /// Tells the sender to turn to `owner`, or to try again if that is `None`.
-    pub(crate) fn bounce(self, owner: Option<Incarnation>, out: &mut Out) {
+    pub(crate) fn redirect(self, owner: Option<Incarnation>, out: &mut Output) {
         let frame = match self.frame {
             PeerFrame::Operation(Operation { slot, number, .. }) => {
                 PeerFrame::Result { slot, number, outcome: Outcome::NotOwner(owner) }
             }
-            PeerFrame::Ask { number, .. } => PeerFrame::NotOwner { number, owner },
+            PeerFrame::Query { number, .. } => PeerFrame::NotOwner { number, owner },
             // Other requests need no answer: comparing fingerprints repairs a gateway's interest, and
             // ephemeral publications are sent at most once.
             _ => return,
@@ -62,32 +62,32 @@ impl Parked {
         now: Millis,
     ) -> OwnerRequest {
         self.requests += 1;
-        OwnerRequest { order: self.requests, from, frame, since: now }
+        OwnerRequest { sequence: self.requests, from, frame, received_at: now }
     }
 
-    /// How many requests came so far. Each that comes later has a higher [`OwnerRequest::order`].
+    /// How many requests came so far. Each that comes later has a higher [`OwnerRequest::sequence`].
     pub(crate) fn received(&self) -> u64 {
         self.requests
     }
 
     /// Keeps a request until this node serves the slot. If there is no room, the request goes back to its
     /// sender.
-    pub(crate) fn park(&mut self, slot: Slot, request: OwnerRequest, out: &mut Out) {
+    pub(crate) fn park(&mut self, slot: Slot, request: OwnerRequest, out: &mut Output) {
         if let Err(request) = self.try_push(slot, request) {
-            request.bounce(None, out);
+            request.redirect(None, out);
         }
     }
 
     /// Keeps a request, or gives it back if there is no room.
     #[expect(clippy::result_large_err, reason = "the request itself, given back")]
     pub fn try_push(&mut self, slot: Slot, request: OwnerRequest) -> Result<(), OwnerRequest> {
-        let bytes = size_of(&request.frame);
+        let bytes = payload_bytes(&request.frame);
         if self.len >= PARKED_MAX || self.bytes + bytes > PARKED_BYTES_MAX {
             return Err(request);
         }
         (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
         let queue = self.slots.entry(slot).or_default();
-        let at = queue.partition_point(|other| other.order < request.order);
+        let at = queue.partition_point(|other| other.sequence < request.sequence);
         queue.insert(at, request);
         Ok(())
     }
@@ -96,20 +96,20 @@ impl Parked {
     pub fn take(&mut self, slot: Slot) -> VecDeque<OwnerRequest> {
         let taken = self.slots.remove(&slot).unwrap_or_default();
         self.len -= taken.len();
-        self.bytes -= taken.iter().map(|waiting| size_of(&waiting.frame)).sum::<usize>();
+        self.bytes -= taken.iter().map(|waiting| payload_bytes(&waiting.frame)).sum::<usize>();
         taken
     }
 
     /// Drops the requests for a slot of which `goes` is true.
-    pub(crate) fn drop_some(&mut self, slot: Slot, goes: impl Fn(&OwnerRequest) -> bool) {
+    pub(crate) fn drop_if(&mut self, slot: Slot, should_drop: impl Fn(&OwnerRequest) -> bool) {
         let Some(queue) = self.slots.get_mut(&slot) else { return };
         let (len, bytes) = (&mut self.len, &mut self.bytes);
         queue.retain(|request| {
-            let stays = !goes(request);
-            if !stays {
-                (*len, *bytes) = (*len - 1, *bytes - size_of(&request.frame));
+            let keep = !should_drop(request);
+            if !keep {
+                (*len, *bytes) = (*len - 1, *bytes - payload_bytes(&request.frame));
             }
-            stays
+            keep
         });
         if queue.is_empty() {
             self.slots.remove(&slot);
@@ -117,14 +117,14 @@ impl Parked {
     }
 
     /// Whether something waits for a slot.
-    pub fn waits(&self, slot: Slot) -> bool {
+    pub fn has_requests(&self, slot: Slot) -> bool {
         self.slots.contains_key(&slot)
     }
 
     /// Whether an earlier request of the same sender waits for a slot. A request must not overtake it.
-    pub fn waits_before(&self, slot: Slot, request: &OwnerRequest) -> bool {
+    pub fn has_earlier_request(&self, slot: Slot, request: &OwnerRequest) -> bool {
         let before =
-            |other: &OwnerRequest| other.order < request.order && other.from == request.from;
+            |other: &OwnerRequest| other.sequence < request.sequence && other.from == request.from;
         self.slots.get(&slot).is_some_and(|queue| queue.iter().any(before))
     }
 
@@ -137,9 +137,12 @@ impl Parked {
     pub fn expire(&mut self, now: Millis) {
         let (mut len, mut bytes) = (self.len, self.bytes);
         self.slots.retain(|_, queue| {
-            while queue.front().is_some_and(|first| now.since(first.since) > PARKED_MS) {
-                if let Some(gone) = queue.pop_front() {
-                    (len, bytes) = (len - 1, bytes - size_of(&gone.frame));
+            while queue
+                .front()
+                .is_some_and(|first| now.since(first.received_at) > PARKED_TIMEOUT_MS)
+            {
+                if let Some(expired) = queue.pop_front() {
+                    (len, bytes) = (len - 1, bytes - payload_bytes(&expired.frame));
                 }
             }
             !queue.is_empty()
@@ -163,12 +166,12 @@ impl Parked {
     }
 }
 
-fn size_of(frame: &PeerFrame) -> usize {
+fn payload_bytes(frame: &PeerFrame) -> usize {
     match frame {
         PeerFrame::Operation(operation) => operation.body.len(),
-        PeerFrame::Fanout { message, .. } => message.bytes(),
-        PeerFrame::Ask { query, .. } => query.bytes(),
-        PeerFrame::Interest { interest, .. } => interest.bytes(),
+        PeerFrame::Fanout { message, .. } => message.size_bytes(),
+        PeerFrame::Query { query, .. } => query.size_bytes(),
+        PeerFrame::Interest { interest, .. } => interest.size_bytes(),
         _ => 0,
     }
 }
@@ -181,16 +184,16 @@ mod tests {
     use crate::protocol::channel::Channel;
     use crate::protocol::message::Message;
 
-    fn request(order: u64, since: u64) -> OwnerRequest {
+    fn request(sequence: u64, since: u64) -> OwnerRequest {
         let frame = PeerFrame::Inspect { number: 1 };
-        OwnerRequest { order, from: Incarnation(1), frame, since: Millis(since) }
+        OwnerRequest { sequence, from: Incarnation(1), frame, received_at: Millis(since) }
     }
 
     #[test]
-    fn what_does_not_fit_is_given_back() {
+    fn a_request_that_does_not_fit_is_returned() {
         let mut parked = Parked::default();
-        for order in 0..PARKED_MAX as u64 {
-            assert!(parked.try_push(Slot(1), request(order, 0)).is_ok());
+        for sequence in 0..PARKED_MAX as u64 {
+            assert!(parked.try_push(Slot(1), request(sequence, 0)).is_ok());
         }
         assert!(parked.try_push(Slot(2), request(0, 0)).is_err());
         assert_eq!(parked.take(Slot(1)).len(), PARKED_MAX);
@@ -198,23 +201,23 @@ mod tests {
     }
 
     #[test]
-    fn payloads_have_a_limit_and_room_comes_back() {
+    fn payload_bytes_are_limited_and_capacity_is_released() {
         let data = vec![b' '; PARKED_BYTES_MAX / 2].into();
         let message = Arc::new(Message { data, ..Message::default() });
-        let half = |order, since| OwnerRequest {
+        let half = |sequence, since| OwnerRequest {
             frame: PeerFrame::Fanout {
                 slot: Slot(1),
                 channel: Channel::parse("c").expect("a name"),
                 message: message.clone(),
                 forwarded: false,
             },
-            ..request(order, since)
+            ..request(sequence, since)
         };
         let mut parked = Parked::default();
         assert!(parked.try_push(Slot(1), half(1, 0)).is_ok());
         assert!(parked.try_push(Slot(2), half(2, 1)).is_ok());
         assert!(parked.try_push(Slot(3), half(3, 1)).is_err());
-        parked.expire(Millis(PARKED_MS + 1));
+        parked.expire(Millis(PARKED_TIMEOUT_MS + 1));
         assert!(parked.try_push(Slot(3), half(3, 1)).is_ok());
         assert!(parked.try_push(Slot(1), half(4, 1)).is_err());
         assert_eq!(parked.take(Slot(2)).len(), 1);
@@ -222,25 +225,25 @@ mod tests {
     }
 
     #[test]
-    fn what_came_first_goes_first() {
+    fn requests_are_served_in_order_of_arrival() {
         let mut parked = Parked::default();
-        for order in [3, 1, 2] {
-            assert!(parked.try_push(Slot(1), request(order, 0)).is_ok());
+        for sequence in [3, 1, 2] {
+            assert!(parked.try_push(Slot(1), request(sequence, 0)).is_ok());
         }
-        assert!(parked.waits_before(Slot(1), &request(2, 0)));
-        assert!(!parked.waits_before(Slot(1), &request(1, 0)));
+        assert!(parked.has_earlier_request(Slot(1), &request(2, 0)));
+        assert!(!parked.has_earlier_request(Slot(1), &request(1, 0)));
         let other = OwnerRequest { from: Incarnation(2), ..request(9, 0) };
-        assert!(!parked.waits_before(Slot(1), &other));
-        let taken: Vec<u64> = parked.take(Slot(1)).iter().map(|request| request.order).collect();
+        assert!(!parked.has_earlier_request(Slot(1), &other));
+        let taken: Vec<u64> = parked.take(Slot(1)).iter().map(|request| request.sequence).collect();
         assert_eq!(taken, [1, 2, 3]);
     }
 
     #[test]
-    fn nothing_waits_for_ever() {
+    fn parked_requests_expire() {
         let mut parked = Parked::default();
         assert!(parked.try_push(Slot(1), request(1, 0)).is_ok());
         assert!(parked.try_push(Slot(1), request(2, 4_000)).is_ok());
-        parked.expire(Millis(PARKED_MS + 1));
+        parked.expire(Millis(PARKED_TIMEOUT_MS + 1));
         assert_eq!(parked.len(), 1);
     }
 }

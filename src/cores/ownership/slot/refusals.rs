@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::mutant::{Rule, without};
-use crate::ownership::data::values::REPLY_MS;
+use crate::ownership::data::values::REPLY_TTL_MS;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Slot};
 use crate::protocol::message::OperationId;
@@ -16,26 +16,26 @@ type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     recent: LastRefused,
-    earlier: LastRefused,
-    since: Millis,
+    previous: LastRefused,
+    period_start: Millis,
 }
 
 impl Refusals {
-    pub(crate) fn note(&mut self, slot: Slot, id: OperationId, code: ErrorCode) {
+    pub(crate) fn record(&mut self, slot: Slot, id: OperationId, code: ErrorCode) {
         self.recent.insert((slot, id.gateway), (id.number, code));
     }
 
     /// The error for an operation that must not run any more. One before the last refused one may have run elsewhere.
-    pub(crate) fn of(&self, slot: Slot, id: OperationId) -> Option<ErrorCode> {
+    pub(crate) fn get(&self, slot: Slot, id: OperationId) -> Option<ErrorCode> {
         let key = (slot, id.gateway);
-        let (last, code) = *self.recent.get(&key).or_else(|| self.earlier.get(&key))?;
+        let (last, code) = *self.recent.get(&key).or_else(|| self.previous.get(&key))?;
         let code = if id.number == last { code } else { ErrorCode::Internal };
         (id.number <= last && !without(Rule::RefusedStaysRefused)).then_some(code)
     }
 
     pub(crate) fn expire(&mut self, now: Millis) {
-        if now.since(self.since) >= REPLY_MS {
-            (self.earlier, self.since) = (std::mem::take(&mut self.recent), now);
+        if now.since(self.period_start) >= REPLY_TTL_MS {
+            (self.previous, self.period_start) = (std::mem::take(&mut self.recent), now);
         }
     }
 }

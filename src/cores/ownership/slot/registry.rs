@@ -1,10 +1,10 @@
 //! The latest replica set that this node knows for each slot, and which of its own sets a majority has registered.
-//! `across/registration.rs` exchanges them with other nodes. Until the first request about values, a cluster has none, or
+//! `procedures/registration.rs` exchanges them with other nodes. Until the first request about values, a cluster has none, or
 //! with `partition = "majority"` only empty ones.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::ownership::cluster::outlook::Outlook;
+use crate::ownership::cluster::state::ClusterState;
 use crate::protocol::ids::{Epoch, NodeId, Slot};
 use crate::protocol::peer::ReplicaSet;
 
@@ -13,12 +13,12 @@ use crate::protocol::peer::ReplicaSet;
 pub(crate) struct LearnedSet {
     pub(crate) set: Arc<ReplicaSet>,
     /// Whether this set or an earlier one came from the owner that chose it.
-    pub(crate) is_first_hand: bool,
+    pub(crate) is_from_owner: bool,
 }
 
 /// The replica sets that one node knows.
 #[derive(Debug, Default)]
-pub(crate) struct Registry {
+pub(crate) struct ReplicaSetRegistry {
     /// By slot.
     sets: Vec<Option<LearnedSet>>,
     /// Whether this node chooses replicas for the slots that it owns.
@@ -26,22 +26,22 @@ pub(crate) struct Registry {
     /// For owned slots, the number of the batch in which others are sent the set.
     pub(crate) batches: BTreeMap<Slot, u64>,
     /// The number of the last batch that is closed.
-    pub(crate) closed: u64,
+    pub(crate) last_closed: u64,
     /// A majority has registered all batches up to this one.
-    pub(crate) registered: u64,
+    pub(crate) last_registered: u64,
     /// Whether the next batch has anything.
-    has_news: bool,
+    has_changes: bool,
     /// The sets that this node has chosen for the next batch. Slots with the same replicas share one.
     chosen: Vec<Arc<ReplicaSet>>,
 }
 
-impl Registry {
+impl ReplicaSetRegistry {
     pub(crate) fn get(&self, slot: Slot) -> Option<&LearnedSet> {
         self.sets.get(slot.index())?.as_ref()
     }
 
     /// Whether a slot has gone on without replicas that may come back.
-    pub(crate) fn misses_replicas(&self, slot: Slot) -> bool {
+    pub(crate) fn has_missing_replicas(&self, slot: Slot) -> bool {
         self.get(slot).is_some_and(|known| !known.set.missing.is_empty())
     }
 
@@ -59,17 +59,17 @@ impl Registry {
     }
 
     /// Notes a set, unless a later one is known.
-    pub(crate) fn learn(&mut self, slot: Slot, set: &Arc<ReplicaSet>, is_first_hand: bool) {
+    pub(crate) fn learn(&mut self, slot: Slot, set: &Arc<ReplicaSet>, is_from_owner: bool) {
         self.is_active |= !set.replicas.is_empty();
         self.sets.resize(self.sets.len().max(slot.index() + 1), None);
         match &mut self.sets[slot.index()] {
-            Some(known) if !set.is_after(&known.set) => {
-                known.is_first_hand |= is_first_hand && known.set == *set;
+            Some(known) if !set.supersedes(&known.set) => {
+                known.is_from_owner |= is_from_owner && known.set == *set;
             }
             known => {
-                let is_first_hand =
-                    is_first_hand || known.as_ref().is_some_and(|it| it.is_first_hand);
-                *known = Some(LearnedSet { set: set.clone(), is_first_hand });
+                let is_from_owner =
+                    is_from_owner || known.as_ref().is_some_and(|it| it.is_from_owner);
+                *known = Some(LearnedSet { set: set.clone(), is_from_owner });
             }
         }
     }
@@ -82,7 +82,7 @@ impl Registry {
         replicas: Vec<NodeId>,
         missing: Vec<NodeId>,
     ) -> Arc<ReplicaSet> {
-        let set = ReplicaSet { epoch, number: self.closed + 1, replicas, missing };
+        let set = ReplicaSet { epoch, number: self.last_closed + 1, replicas, missing };
         let shared = self.chosen.iter().find(|chosen| ***chosen == set).cloned();
         let set = shared.unwrap_or_else(|| {
             let set = Arc::new(set);
@@ -98,30 +98,34 @@ impl Registry {
 
     /// Has other nodes sent the set of an owned slot with the next batch.
     pub(crate) fn publish(&mut self, slot: Slot) {
-        self.batches.insert(slot, self.closed + 1);
-        self.has_news = true;
+        self.batches.insert(slot, self.last_closed + 1);
+        self.has_changes = true;
     }
 
     /// Closes the next batch, if it has anything. Returns whether it did so.
     pub(crate) fn close_batch(&mut self) -> bool {
-        let has_news = std::mem::take(&mut self.has_news);
-        if has_news {
-            self.closed += 1;
+        let has_changes = std::mem::take(&mut self.has_changes);
+        if has_changes {
+            self.last_closed += 1;
             self.chosen.clear();
         }
-        has_news
+        has_changes
     }
 
     /// Forgets all sets, because owners of version 4 commit on any nodes.
     pub(crate) fn clear(&mut self) {
-        *self = Self { closed: self.closed, registered: self.registered, ..Self::default() };
+        *self = Self {
+            last_closed: self.last_closed,
+            last_registered: self.last_registered,
+            ..Self::default()
+        };
     }
 }
 
 /// Removes the missing replicas that have restarted, and returns whether the values are still missing. A replica that
 /// has kept running has all of them.
-pub(crate) fn are_still_missing(replicas: &mut Vec<NodeId>, outlook: &Outlook) -> bool {
-    let is_back = replicas.iter().any(|it| outlook.lives(it.incarnation));
-    replicas.retain(|it| !outlook.names.values().any(|name| *name == it.name));
-    !is_back && !replicas.is_empty()
+pub(crate) fn are_still_missing(replicas: &mut Vec<NodeId>, cluster: &ClusterState) -> bool {
+    let has_returned = replicas.iter().any(|it| cluster.is_live(it.incarnation));
+    replicas.retain(|it| !cluster.names.values().any(|name| *name == it.name));
+    !has_returned && !replicas.is_empty()
 }

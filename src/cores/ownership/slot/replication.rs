@@ -3,109 +3,121 @@
 mod changes;
 mod followers;
 
-use super::host::SlotContext;
-use super::log::{ChangePlace, WaitingChange};
+use super::log::{ChangeTarget, UncommittedChange};
+use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::requests::delivery_frame;
 use crate::mutant::{Rule, without};
-use crate::ownership::data::holding::Committed;
+use crate::ownership::data::slot_data::CommittedPublication;
 use crate::protocol::ids::Incarnation;
 use crate::protocol::message::OperationId;
 use crate::protocol::peer::{Lane, Outcome, PeerFrame};
-pub use followers::SILENT_FOLLOWER_MS;
+pub use followers::FOLLOWER_TIMEOUT_MS;
 
 impl OwnedSlot<'_> {
     /// Commits the changes that enough nodes hold, answers their operations, and delivers them.
     pub(crate) fn try_commit(&mut self, cx: &mut SlotContext<'_>) {
-        let required = cx.node.outlook.required();
-        let required = if without(Rule::AllCopies) { required.min(1) } else { required };
-        let Some(log) = self.notes.log.as_deref().filter(|_| required > 0) else { return };
+        let required = cx.node.cluster.required_replicas();
+        let required = if without(Rule::AckAfterReplication) { required.min(1) } else { required };
+        let Some(log) = self.state.log.as_deref().filter(|_| required > 0) else { return };
         let mut committable = log.committable(required);
         if committable > log.committed()
-            && self.notes.values.taken_over > 0
+            && self.state.values.takeover_index > 0
             && !without(Rule::OnlyReplicasCommit)
         {
             // Any nodes can commit other changes, but only the replicas can commit values.
-            let replicated = self.notes.replicated(cx.node).unwrap_or(0);
-            if let Some(first) = log.first_of_values(replicated).filter(|it| *it <= committable) {
+            let replicated = self.state.replicated_index(cx.node).unwrap_or(0);
+            if let Some(first) = log.first_value_change(replicated).filter(|it| *it <= committable)
+            {
                 committable = first - 1;
-                cx.node.agenda.unready.insert(self.id);
-                cx.node.agenda.awaited.insert(self.id);
+                cx.node.pending.awaiting_replicas.insert(self.id);
+                cx.node.pending.blocking_requests.insert(self.id);
             }
         }
-        let Some(log) = self.notes.log.as_deref_mut() else { return };
+        let Some(log) = self.state.log.as_deref_mut() else { return };
         if committable > log.committed() {
-            cx.node.counts.committed += committable - log.committed();
-            let copies = log.holders(committable);
-            let unsettled = !log.is_settled();
+            cx.node.counters.changes_committed += committable - log.committed();
+            let replicas = log.replica_count(committable);
+            let had_uncommitted_inherited = !log.has_committed_inherited();
             let ready = log.commit(committable);
-            let settled = unsettled && log.is_settled();
-            cx.node.agenda.untold.insert(self.id);
+            let inherited_committed = had_uncommitted_inherited && log.has_committed_inherited();
+            cx.node.pending.unsent_commits.insert(self.id);
             for mut waiting in ready {
-                let mut asks = std::mem::take(&mut waiting.asks);
-                asks.retain(|ask| !cx.node.departures.left_behind(ask.from, ask.since));
-                self.answer_for(waiting, copies, cx);
+                let mut queries = std::mem::take(&mut waiting.queries);
+                queries.retain(|query| {
+                    !cx.node.departures.departed_since(query.from, query.received_at)
+                });
+                self.complete_change(waiting, replicas, cx);
                 // Answer these questions before the next commit: a client that subscribes before a
                 // publication must get it.
-                asks.sort_unstable_by_key(|ask| ask.order);
-                for ask in asks {
+                queries.sort_unstable_by_key(|query| query.sequence);
+                for query in queries {
                     // Only parked requests of its sender can still be before it.
-                    match cx.node.parked.waits_before(self.id, &ask) {
-                        true => cx.node.parked.park(self.id, ask, cx.out),
-                        false => self.serve(ask, cx),
+                    match cx.node.parked.has_earlier_request(self.id, &query) {
+                        true => cx.node.parked.park(self.id, query, cx.out),
+                        false => self.serve(query, cx),
                     }
                 }
             }
-            if settled {
+            if inherited_committed {
                 self.serve_parked(cx);
             }
         }
-        let Some(log) = self.notes.log.as_deref_mut() else { return };
-        log.drop_spares();
-        if log.take_outdated() {
-            cx.node.agenda.unfollowed.insert(self.id);
+        let Some(log) = self.state.log.as_deref_mut() else { return };
+        log.remove_substitutes();
+        if log.take_lagging() {
+            cx.node.pending.needs_snapshot.insert(self.id);
         }
-        if log.uncommitted() == 0 && log.is_held() {
-            log.shorten();
-            cx.node.agenda.unheld.remove(&self.id);
+        if log.uncommitted_len() == 0 && log.is_fully_acked() {
+            log.compact();
+            cx.node.pending.unacked.remove(&self.id);
         }
     }
 
-    fn answer_for(&mut self, waiting: WaitingChange, copies: u8, cx: &mut SlotContext<'_>) {
-        let WaitingChange { index, place, mut results, .. } = waiting;
-        let outcome = match place {
-            Some(ChangePlace::Stream(channel, position)) => {
+    fn complete_change(
+        &mut self,
+        waiting: UncommittedChange,
+        replicas: u8,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let UncommittedChange { index, target, mut waiters, .. } = waiting;
+        let outcome = match target {
+            Some(ChangeTarget::Stream(channel, position)) => {
                 // This can only shrink the holding, so its bytes are counted later.
-                let holding = self.holding_mut();
-                let done = holding.and_then(|holding| holding.commit(&channel, position));
-                if let Some(Committed { follows, publication, operation }) = done {
-                    let mut gateways = self.notes.gateways(&channel);
+                let data = self.data_mut();
+                let committed = data.and_then(|data| data.commit(&channel, position));
+                if let Some(CommittedPublication { previous: follows, publication, operation }) =
+                    committed
+                {
+                    let mut gateways = self.state.gateways(&channel);
                     if let Some(log) = self.log_mut() {
-                        let shown = |node: Incarnation| log.is_shown_by(node, index);
-                        gateways.retain(|gateway| !shown(*gateway));
+                        let has_delivered = |node: Incarnation| log.is_delivered_by(node, index);
+                        gateways.retain(|gateway| !has_delivered(*gateway));
                         let OperationId { gateway, number } = operation;
-                        results.retain(|result| *result != (gateway, number) || !shown(gateway));
+                        waiters.retain(|waiter| {
+                            *waiter != (gateway, number) || !has_delivered(gateway)
+                        });
                     }
                     let frame = delivery_frame(self.id, &channel, follows, publication);
                     cx.out.send_all(&gateways, Lane::Data, frame);
                 }
-                Outcome::Published { position: Some(position), copies }
+                Outcome::Published { position: Some(position), replicas }
             }
-            Some(ChangePlace::User(user, stamped)) => {
-                self.show_user(user, &stamped, cx.out);
-                Outcome::Changed { copies }
+            Some(ChangeTarget::User(user, stamped)) => {
+                self.commit_user_change(user, &stamped, cx.out);
+                Outcome::Changed { replicas }
             }
-            Some(ChangePlace::Nowhere(channel, message)) => {
-                self.notes.hand_on(self.id, channel, message, cx.out);
-                Outcome::Published { position: None, copies }
+            Some(ChangeTarget::KeyOnly(channel, message)) => {
+                self.state.fan_out(self.id, channel, message, cx.out);
+                Outcome::Published { position: None, replicas }
             }
-            Some(ChangePlace::Values(waiting)) => {
-                self.holding_mut().into_iter().for_each(|holding| waiting.commit(holding));
+            Some(ChangeTarget::Values(waiting)) => {
+                self.data_mut().into_iter().for_each(|data| waiting.commit(data));
                 waiting.release(cx.out)
             }
-            None => Outcome::Changed { copies },
+            None => Outcome::Changed { replicas },
         };
-        for (gateway, number) in results {
+        for (gateway, number) in waiters {
             let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
             cx.out.send(gateway, Lane::Data, frame);
         }

@@ -1,34 +1,34 @@
 //! Requests of gateways to a slot's owner: operations, questions and interest. This file decides whether a request is
 //! served now or waits.
-mod answers;
 mod interest;
 mod operations;
+mod queries;
 mod removal;
-mod shown;
+mod transient;
 
 use std::sync::Arc;
 
-use super::host::SlotContext;
-use super::out::Out;
-use super::owned::{Owned, OwnedSlot};
+use super::node_state::SlotContext;
+use super::output::Output;
+use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
 use super::values::OwnedValues;
 use crate::mutant::{Rule, without};
 use crate::protocol::channel::Channel;
 use crate::protocol::ids::{Incarnation, Position, Slot};
 use crate::protocol::message::{Message, Publication};
-use crate::protocol::peer::{Body, Lane, Operation, PeerFrame, Query};
+use crate::protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
 use crate::protocol::value::ValueQuery;
 pub(super) use operations::PublicationOrigin;
 
-impl Owned {
+impl OwnerState {
     /// Sends a publication that isn't kept to the gateways that have subscribers.
-    pub(super) fn hand_on(
+    pub(super) fn fan_out(
         &self,
         slot: Slot,
         channel: Channel,
         message: Arc<Message>,
-        out: &mut Out,
+        out: &mut Output,
     ) {
         let gateways = self.gateways(&channel);
         let frame = PeerFrame::Ephemeral { slot, channel, message };
@@ -37,52 +37,53 @@ impl Owned {
 
     /// Whether another node may know a position that isn't known here: one that was missing when the slot was
     /// won, or one that has come back since and may have gone on by itself.
-    pub(crate) fn others_may_know(&self, cx: &SlotContext<'_>) -> bool {
-        let came = cx.node.departures.has_returned(cx.now);
-        came && !without(Rule::NoVerdictWhileIncomplete) || self.may_miss_a_holder(cx.now)
+    pub(crate) fn peers_may_be_ahead(&self, cx: &SlotContext<'_>) -> bool {
+        let has_returned = cx.node.departures.has_recent_rejoin(cx.now);
+        has_returned && !without(Rule::NoGapWhileIncomplete) || self.may_miss_replica(cx.now)
     }
 
     /// A gateway names a position that this owner doesn't know. Returns whether another node may know it. That can be
     /// so if the gateway vanished and sends frames again, but isn't in the outlook yet: it may come from a part of
     /// the cluster that went on by itself.
-    pub(crate) fn others_or_sender_may_know(
+    pub(crate) fn peers_or_sender_may_be_ahead(
         &self,
         gateway: Incarnation,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let back = cx.node.departures.may_have_gone_on(gateway, cx.now);
-        back && !without(Rule::NoVerdictWhileIncomplete) || self.others_may_know(cx)
+        let sender_may_be_ahead = cx.node.departures.may_have_diverged(gateway, cx.now);
+        sender_may_be_ahead && !without(Rule::NoGapWhileIncomplete) || self.peers_may_be_ahead(cx)
     }
 }
 
 impl OwnedSlot<'_> {
     /// Serves a request, or lets it wait: for earlier requests of its sender, or until another node has confirmed that
     /// this one still owns the slot.
-    pub(crate) fn take(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
+    pub(crate) fn handle_request(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         // Whether this node is still the owner is asked here, when the request comes. It isn't asked again
         // after the request has waited for a commit, because the answer must go out before anything that is
         // committed later.
-        let waits = cx.node.parked.waits_before(self.id, &request)
+        let must_wait = cx.node.parked.has_earlier_request(self.id, &request)
             || match &request.frame {
                 // This only hands on a message, and shows nothing as current.
-                PeerFrame::Ask { query, .. } if query.is_once() => false,
+                PeerFrame::Query { query, .. } if query.is_at_most_once() => false,
                 // Nor does this: the worker takes its job by an operation.
-                PeerFrame::Ask { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
-                PeerFrame::Ask { query: Query::Values(_), .. } => {
-                    !OwnedValues(self).takes_reads(cx)
+                PeerFrame::Query { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
+                PeerFrame::Query { query: Query::Values(_), .. } => {
+                    !OwnedValues(self).accepts_reads(cx)
                 }
-                PeerFrame::Operation(Operation { body: Body::Values(_), .. }) => {
-                    !self.notes.takes_operations(self.id, cx) || !OwnedValues(self).takes_writes(cx)
+                PeerFrame::Operation(Operation { body: OperationBody::Values(_), .. }) => {
+                    !self.state.accepts_operations(self.id, cx)
+                        || !OwnedValues(self).accepts_writes(cx)
                 }
-                PeerFrame::Ask { .. } => !self.notes.is_current(self.id, cx),
-                PeerFrame::Operation(_) => !self.notes.takes_operations(self.id, cx),
+                PeerFrame::Query { .. } => !self.state.ensure_lease(self.id, cx),
+                PeerFrame::Operation(_) => !self.state.accepts_operations(self.id, cx),
                 _ => false,
             };
-        if waits {
+        if must_wait {
             return cx.node.parked.park(self.id, request, cx.out);
         }
         let request = match self.log_mut() {
-            Some(log) => log.defer_behind(request, cx.out),
+            Some(log) => log.defer_until_committed(request, cx.out),
             None => Some(request),
         };
         request.into_iter().for_each(|request| self.serve(request, cx));
@@ -90,22 +91,22 @@ impl OwnedSlot<'_> {
 
     /// Serves the requests that have waited, in order.
     pub(super) fn serve_parked(&mut self, cx: &mut SlotContext<'_>) {
-        cx.node.take_parked(self.id).into_iter().for_each(|request| self.take(request, cx));
+        cx.node.unpark(self.id).into_iter().for_each(|request| self.handle_request(request, cx));
     }
 
     pub(super) fn serve(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         let from = request.from;
         match request.frame {
-            PeerFrame::Operation(operation) => self.apply(from, operation, cx),
+            PeerFrame::Operation(operation) => self.handle_operation(from, operation, cx),
             PeerFrame::Fanout { channel, message, .. } => {
-                self.notes.hand_on(self.id, channel, message, cx.out)
+                self.state.fan_out(self.id, channel, message, cx.out)
             }
-            PeerFrame::Ask { .. } => self.answer(request, cx),
+            PeerFrame::Query { .. } => self.handle_query(request, cx),
             PeerFrame::Unsubscribe { channel, client, detach, .. } => {
-                let audience = self.notes.audience.as_mut();
-                let left = audience.map(|it| it.unsubscribe(from, &channel, client, detach));
-                self.attendant().announce(left.into_iter().flatten(), false, cx);
-                self.attendant().attend(&channel, cx);
+                let subscribers = self.state.subscribers.as_mut();
+                let left = subscribers.map(|it| it.unsubscribe(from, &channel, client, detach));
+                self.presence().broadcast(left.into_iter().flatten(), false, cx);
+                self.presence().sync_status(&channel, cx);
             }
             PeerFrame::Interest { interest, span } => {
                 self.replace_interest(from, interest.channels, &span, cx);
@@ -122,7 +123,8 @@ pub(super) fn delivery_frame(
     follows: Position,
     publication: Publication,
 ) -> PeerFrame {
-    let plain = follows.epoch == publication.epoch && follows.offset + 1 == publication.offset;
-    let follows = (!plain).then_some(follows);
+    let is_consecutive =
+        follows.epoch == publication.epoch && follows.offset + 1 == publication.offset;
+    let follows = (!is_consecutive).then_some(follows);
     PeerFrame::Deliver { slot, channel: channel.clone(), follows, publication }
 }

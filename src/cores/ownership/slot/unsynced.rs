@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::mutant::{Rule, without};
-use crate::ownership::slot::host::SlotContext;
-use crate::ownership::slot::out::Out;
+use crate::ownership::slot::node_state::SlotContext;
+use crate::ownership::slot::output::Output;
 use crate::ownership::slot::state::SlotState;
 use crate::protocol::ids::{Epoch, Incarnation, Slot};
-use crate::protocol::peer::{HeldCopy, Lane, PeerFrame, TailAck};
+use crate::protocol::peer::{FollowAck, Lane, PeerFrame, TailAck};
 
 /// How far a node held the changes of a slot's owner when a batch was taken.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HeldChanges {
+pub(crate) struct AppliedRange {
     pub(crate) slot: Slot,
     epoch: Epoch,
     /// `from` and `index` of a [`TailAck`].
@@ -25,130 +25,144 @@ pub(crate) struct HeldChanges {
 
 /// A batch of the journal that isn't known to be synced.
 #[derive(Debug)]
-pub(crate) struct Writing {
+pub(crate) struct InFlightBatch {
     number: u64,
-    pub(crate) held: Vec<HeldChanges>,
+    pub(crate) ranges: Vec<AppliedRange>,
     /// Whole copies, with their owners.
-    pub(crate) copies: BTreeMap<Slot, (Incarnation, HeldCopy)>,
+    pub(crate) snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Unsynced {
-    on: bool,
+pub(crate) struct UnsyncedAcks {
+    enabled: bool,
     /// Slots of which something must be told once the disk has it.
     slots: BTreeSet<Slot>,
     /// Whole copies of which their owners must be told.
-    copies: BTreeMap<Slot, (Incarnation, HeldCopy)>,
-    writing: VecDeque<Writing>,
+    snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
+    in_flight: VecDeque<InFlightBatch>,
     /// Whether the node was asked to write since it last took a batch.
-    asked: bool,
+    flush_requested: bool,
     /// The number of the last batch that was taken.
-    taken: u64,
+    last_taken: u64,
     /// That of the last one on the disk.
-    synced: u64,
+    last_synced: u64,
     /// That of the last one that couldn't be written.
-    failed: u64,
+    last_failed: u64,
     /// Whether a write hangs.
-    hangs: bool,
+    is_stalled: bool,
 }
 
-impl Unsynced {
+impl UnsyncedAcks {
     /// Whether acknowledgements wait for the disk.
-    pub(crate) fn is_on(&self) -> bool {
-        self.on
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.enabled
     }
 
     /// Notes that the disk may lack something of a slot.
     pub(crate) fn add(&mut self, slot: Slot) {
-        if self.on {
+        if self.enabled {
             self.slots.insert(slot);
         }
     }
 
     /// Notes that the owned slot got data that isn't in its log. The batches that are being written now may lack this
     /// data. So when they are on the disk, this node doesn't yet count as a holder of the slot.
-    pub(crate) fn add_anew(&mut self, slot: Slot) {
-        self.writing.iter_mut().for_each(|writing| writing.held.retain(|held| held.slot != slot));
+    pub(crate) fn invalidate_in_flight(&mut self, slot: Slot) {
+        self.in_flight
+            .iter_mut()
+            .for_each(|batch| batch.ranges.retain(|applied| applied.slot != slot));
         self.add(slot);
     }
 
     /// Whether an owner will hear of this copy once it is on the disk.
-    pub(crate) fn has_copy(&self, copy: HeldCopy) -> bool {
-        let written = self.writing.iter().map(|writing| &writing.copies);
-        let mut all = written.chain([&self.copies]);
-        all.any(|copies| copies.get(&copy.slot).is_some_and(|(_, other)| *other == copy))
+    pub(crate) fn has_snapshot(&self, snapshot: FollowAck) -> bool {
+        let written = self.in_flight.iter().map(|batch| &batch.snapshots);
+        let mut all = written.chain([&self.snapshots]);
+        all.any(|snapshots| {
+            snapshots.get(&snapshot.slot).is_some_and(|(_, other)| *other == snapshot)
+        })
     }
 
     /// Whether the disk can't be written, so that nothing new can be acknowledged.
-    pub(crate) fn fails(&self) -> bool {
-        self.hangs || self.failed > self.synced
+    pub(crate) fn is_disk_failing(&self) -> bool {
+        self.is_stalled || self.last_failed > self.last_synced
     }
 
-    /// Notes what the batch that is taken now covers: all but the slots that have yet to be written `anew`. `held`: how
+    /// Notes what the batch that is taken now covers: all but the slots that have yet to be written `to_rewrite`. `held`: how
     /// far this node holds the changes of a slot. Returns the number of the batch, and whether something waits for it.
-    pub(crate) fn note_batch(
+    pub(crate) fn start_batch(
         &mut self,
-        anew: &BTreeSet<Slot>,
-        held: impl Fn(Slot) -> Option<HeldChanges>,
+        to_rewrite: &BTreeSet<Slot>,
+        applied: impl Fn(Slot) -> Option<AppliedRange>,
     ) -> (u64, bool) {
-        (self.taken, self.asked) = (self.taken + 1, false);
-        let number = self.taken;
-        let slots: Vec<Slot> = self.slots.extract_if(.., |slot| !anew.contains(slot)).collect();
-        let copies = self.copies.extract_if(.., |slot, _| !anew.contains(slot)).collect();
-        let waits = !slots.is_empty() || self.fails();
-        if waits {
-            let held = slots.into_iter().filter_map(held).collect();
-            self.writing.push_back(Writing { number, held, copies });
+        (self.last_taken, self.flush_requested) = (self.last_taken + 1, false);
+        let number = self.last_taken;
+        let slots: Vec<Slot> =
+            self.slots.extract_if(.., |slot| !to_rewrite.contains(slot)).collect();
+        let snapshots =
+            self.snapshots.extract_if(.., |slot, _| !to_rewrite.contains(slot)).collect();
+        let has_waiters = !slots.is_empty() || self.is_disk_failing();
+        if has_waiters {
+            let applied = slots.into_iter().filter_map(applied).collect();
+            self.in_flight.push_back(InFlightBatch { number, ranges: applied, snapshots });
         }
-        (number, waits)
+        (number, has_waiters)
     }
 
     /// From now on, this node holds only what its disk has.
-    pub(crate) fn switch_on(&mut self) {
-        self.on = !without(Rule::StoredFirst);
+    pub(crate) fn enable(&mut self) {
+        self.enabled = !without(Rule::PersistFirst);
     }
 
     /// Whether the disk must be written now, because something waits for it. Says so once for each batch.
     #[inline]
-    pub(crate) fn needs_disk(&mut self) -> bool {
-        !self.slots.is_empty() && !std::mem::replace(&mut self.asked, true)
+    pub(crate) fn needs_disk_write(&mut self) -> bool {
+        !self.slots.is_empty() && !std::mem::replace(&mut self.flush_requested, true)
     }
 
     /// Tells an owner which of its whole copies this node has: at once, or when they are on the disk.
-    pub(crate) fn tell_copies(&mut self, owner: Incarnation, slots: Vec<HeldCopy>, out: &mut Out) {
-        if self.on {
-            self.slots.extend(slots.iter().map(|copy| copy.slot));
-            self.copies.extend(slots.into_iter().map(|copy| (copy.slot, (owner, copy))));
+    pub(crate) fn ack_snapshots(
+        &mut self,
+        owner: Incarnation,
+        slots: Vec<FollowAck>,
+        out: &mut Output,
+    ) {
+        if self.enabled {
+            self.slots.extend(slots.iter().map(|snapshot| snapshot.slot));
+            self.snapshots
+                .extend(slots.into_iter().map(|snapshot| (snapshot.slot, (owner, snapshot))));
         } else if !slots.is_empty() {
             out.send(owner, Lane::Control, PeerFrame::Followed { slots });
         }
     }
 
     /// Notes that the disk has the batch of this number and all before it. Returns these.
-    pub(crate) fn note_stored(&mut self, number: u64) -> Vec<Writing> {
-        (self.synced, self.hangs) = (self.synced.max(number), false);
-        let stored = self.writing.iter().take_while(|writing| writing.number <= number).count();
-        self.writing.drain(..stored).collect()
+    pub(crate) fn record_synced(&mut self, number: u64) -> Vec<InFlightBatch> {
+        (self.last_synced, self.is_stalled) = (self.last_synced.max(number), false);
+        let synced = self.in_flight.iter().take_while(|batch| batch.number <= number).count();
+        self.in_flight.drain(..synced).collect()
     }
 
     /// Notes that a write to the disk takes too long. It may still succeed.
-    pub(crate) fn note_hanging(&mut self) {
-        self.hangs = self.on;
+    pub(crate) fn record_stall(&mut self) {
+        self.is_stalled = self.enabled;
     }
 
     /// Notes that a batch couldn't be written.
-    pub(crate) fn note_unwritten(&mut self, number: u64) {
-        if !self.on {
+    pub(crate) fn record_write_failure(&mut self, number: u64) {
+        if !self.enabled {
             return;
         }
-        (self.failed, self.hangs) = (number, false);
-        if let Some(Writing { held, copies, .. }) =
-            self.writing.pop_back_if(|writing| writing.number == number)
+        (self.last_failed, self.is_stalled) = (number, false);
+        if let Some(InFlightBatch { ranges: applied, snapshots, .. }) =
+            self.in_flight.pop_back_if(|batch| batch.number == number)
         {
-            self.slots.extend(held.iter().map(|held| held.slot).chain(copies.keys().copied()));
-            for (slot, copy) in copies {
-                self.copies.entry(slot).or_insert(copy);
+            self.slots.extend(
+                applied.iter().map(|applied| applied.slot).chain(snapshots.keys().copied()),
+            );
+            for (slot, snapshot) in snapshots {
+                self.snapshots.entry(slot).or_insert(snapshot);
             }
         }
     }
@@ -156,27 +170,27 @@ impl Unsynced {
 
 impl SlotState {
     /// How far this node holds the changes of the slot's owner.
-    pub(crate) fn held_now(&self) -> Option<HeldChanges> {
-        let (from, index) = match self.following() {
-            Some(following) => following.reach(),
+    pub(crate) fn applied_range(&self) -> Option<AppliedRange> {
+        let (from, index) = match self.follower() {
+            Some(follower) => follower.range(),
             None => (0, self.log()?.last()),
         };
-        Some(HeldChanges { slot: self.id, epoch: self.promised(), from, index })
+        Some(AppliedRange { slot: self.id, epoch: self.promised(), from, index })
     }
 
     /// Notes that this node's disk has the changes of the slot that it held when a batch was taken.
-    pub(crate) fn note_stored(&mut self, held: HeldChanges, cx: &mut SlotContext<'_>) {
-        let HeldChanges { slot, epoch, from, index } = held;
+    pub(crate) fn record_synced(&mut self, applied: AppliedRange, cx: &mut SlotContext<'_>) {
+        let AppliedRange { slot, epoch, from, index } = applied;
         if self.promised() != epoch {
             return;
         }
-        if self.following().is_some() {
-            let (term, behind, shown_after) = (epoch.term, false, index);
-            let ack = TailAck { slot, term, from, index, behind, shown_after };
-            cx.node.owed.ack(epoch.owner, ack);
+        if self.follower().is_some() {
+            let (term, behind, delivered_after) = (epoch.term, false, index);
+            let ack = TailAck { slot, term, from, index, has_gap: behind, delivered_after };
+            cx.node.replies.ack(epoch.owner, ack);
         } else if let Some(mut owned) = self.owned() {
             if let Some(log) = owned.log_mut() {
-                log.note_stored(index);
+                log.record_durable(index);
             }
             owned.try_commit(cx);
         }

@@ -1,45 +1,45 @@
 //! The owner's work on users' records: it changes them, reads them, and forgets what was deleted.
 //! `attendance` notes who is connected.
-use super::host::SlotContext;
-use super::log::ChangePlace;
-use super::out::Out;
+use super::log::ChangeTarget;
+use super::node_state::SlotContext;
+use super::output::Output;
 use super::owned::OwnedSlot;
-use crate::ownership::data::holding::Holding;
-use crate::ownership::data::user::{RECORD_TTL_MIN_MS, UserNews, UserRecord};
+use crate::ownership::data::slot_data::SlotData;
+use crate::ownership::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
 use crate::protocol::channel::Channel;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::message::OperationId;
 use crate::protocol::peer::{Change, Lane, Outcome, PeerFrame};
 use crate::protocol::time::Millis;
-use crate::protocol::user::{Stamp, Stamped, Status, UserChange, UserState};
+use crate::protocol::user::{Stamp, StampedChange, Status, UserChange, UserState};
 
 impl OwnedSlot<'_> {
-    /// Changes a record for an operation, once: `known` says that it was applied before. The user's inbox
+    /// Changes a record for an operation, once: `is_retry` says that it was applied before. The user's inbox
     /// keeps publications for `ttl_ms`. `None`: the sender is told once the change is committed.
     pub(super) fn change_user(
         &mut self,
-        (id, known): (OperationId, bool),
+        (id, is_retry): (OperationId, bool),
         (user, ttl_ms): (Channel, u64),
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        if known {
-            return self.changed_before(id, &user, &change, cx);
+        if is_retry {
+            return self.previous_user_outcome(id, &user, &change, cx);
         }
-        let record = self.holding().and_then(|holding| holding.user(&user));
-        let refused = record.and_then(|record| record.refuses(&change));
+        let record = self.data().and_then(|data| data.user(&user));
+        let refusal = record.and_then(|record| record.check_limits(&change));
         // A deletion that replaces a value adds nothing.
         let deletes = change.is_tombstone()
             && record.is_some_and(|record| record.last(&change.field()).is_some());
-        let refused = refused.or_else(|| match deletes {
-            true => (!self.notes.takes_changes()).then_some(ErrorCode::TooManyRequests),
-            false => self.notes.refuses_more(self.id, false, cx.node),
+        let refusal = refusal.or_else(|| match deletes {
+            true => (!self.state.accepts_changes()).then_some(ErrorCode::TooManyRequests),
+            false => self.state.check_capacity(self.id, false, cx.node),
         });
-        if let Some(code) = refused {
+        if let Some(code) = refusal {
             return Some(Outcome::Failed(code));
         }
-        self.log_new(Some(id), (user, ttl_ms), change, cx);
-        self.tell_last(id);
+        self.apply_user_change(Some(id), (user, ttl_ms), change, cx);
+        self.add_waiter_to_last(id);
         None
     }
 
@@ -51,15 +51,15 @@ impl OwnedSlot<'_> {
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let may = self.notes.may_log(cx.node);
-        if may {
-            self.log_new(None, (user.clone(), 0), change, cx);
+        let can_append = self.state.can_append(cx.node);
+        if can_append {
+            self.apply_user_change(None, (user.clone(), 0), change, cx);
         }
-        may
+        can_append
     }
 
     /// Makes and logs a change with a new stamp.
-    fn log_new(
+    fn apply_user_change(
         &mut self,
         operation: Option<OperationId>,
         (user, ttl_ms): (Channel, u64),
@@ -68,23 +68,23 @@ impl OwnedSlot<'_> {
     ) {
         let range = if change.is_tracked() { self.next_range(cx.node) } else { None };
         let (epoch, index) = self.next_index();
-        let stamped = Stamped { stamp: Stamp { epoch, index }, change };
+        let stamped = StampedChange { stamp: Stamp { epoch, index }, change };
         let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.sessions.ttl_ms);
         let (new, now) = (stamped.clone(), cx.now);
-        let tells = cx.node.wanted.has_change(&user, &new.change);
-        self.change(cx.node, |holding| {
-            if tells {
-                holding.note_event(&user, &new, now);
+        let creates_event = cx.node.webhook_filter.includes_change(&user, &new.change);
+        self.update_data(cx.node, |data| {
+            if creates_event {
+                data.record_event(&user, &new, now);
             }
-            holding.note_range(range, now);
-            holding.change_user(&user, ttl_ms, operation, new, now);
+            data.record_range(range, now);
+            data.update_user(&user, ttl_ms, operation, new, now);
         });
-        if tells {
-            self.look_for_events(cx.node);
+        if creates_event {
+            self.schedule_events(cx.node);
         }
-        let place = Some(ChangePlace::User(user.clone(), stamped.clone()));
+        let target = Some(ChangeTarget::User(user.clone(), stamped.clone()));
         let change = Change::User { user, ttl_ms, operation, stamped, range };
-        self.log_change(index, change, place, cx);
+        self.log_change(index, change, target, cx);
     }
 
     /// The outcome of an operation that was applied before. A record keeps no operations, so the changed
@@ -93,63 +93,70 @@ impl OwnedSlot<'_> {
     /// good. Once enough nodes hold the field as it is now, the operation is committed. If the field's last
     /// change isn't committed, it waits in the log. This also holds after a change of owner, because the new
     /// owner logs again everything that it doesn't know to be committed.
-    fn changed_before(
+    fn previous_user_outcome(
         &mut self,
         id: OperationId,
         user: &Channel,
         change: &UserChange,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        cx.node.counts.repeated += 1;
+        cx.node.counters.duplicate_operations += 1;
         let field = change.field();
-        if let Some(waiting) = self.log_mut().and_then(|log| log.waiting_for_field(user, &field)) {
-            let waits = waiting.tell(id.gateway, id.number);
-            return (!waits).then_some(Outcome::NotOwner(None));
+        if let Some(waiting) =
+            self.log_mut().and_then(|log| log.find_uncommitted_field(user, &field))
+        {
+            let is_waiting = waiting.add_waiter(id.gateway, id.number);
+            return (!is_waiting).then_some(Outcome::NotOwner(None));
         }
-        let copies = self.notes.copies();
-        if usize::from(copies) >= cx.node.outlook.required() {
-            return Some(Outcome::Changed { copies });
+        let replicas = self.state.committed_replicas();
+        if usize::from(replicas) >= cx.node.cluster.required_replicas() {
+            return Some(Outcome::Changed { replicas });
         }
         // The change has lost holders since, so it is logged again.
-        let record = self.holding().and_then(|holding| holding.user(user));
+        let record = self.data().and_then(|data| data.user(user));
         let last = record.and_then(|record| record.last(&field)).cloned();
-        if last.is_some_and(|stamped| self.log_user_again(user, stamped, cx)) {
-            self.tell_last(id);
+        if last.is_some_and(|stamped| self.relog_user_change(user, stamped, cx)) {
+            self.add_waiter_to_last(id);
             return None;
         }
         Some(Outcome::NotOwner(None))
     }
 
     /// Logs a change under the stamp that it has. False if it is waiting to be committed already.
-    pub(super) fn log_user_again(
+    pub(super) fn relog_user_change(
         &mut self,
         user: &Channel,
-        stamped: Stamped,
+        stamped: StampedChange,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        if self.log_mut().is_some_and(|log| log.waits_for_change(user, &stamped)) {
+        if self.log_mut().is_some_and(|log| log.is_uncommitted(user, &stamped)) {
             return false;
         }
-        let record = self.holding().and_then(|holding| holding.user(user));
+        let record = self.data().and_then(|data| data.user(user));
         let ttl_ms = record.map_or(RECORD_TTL_MIN_MS, UserRecord::ttl_ms);
         let (_, index) = self.next_index();
-        let place = Some(ChangePlace::User(user.clone(), stamped.clone()));
+        let target = Some(ChangeTarget::User(user.clone(), stamped.clone()));
         let (user, operation) = (user.clone(), None);
         let change = Change::User { user, ttl_ms, operation, stamped, range: None };
-        self.log_change(index, change, place, cx);
+        self.log_change(index, change, target, cx);
         true
     }
 
     /// Notes that a change is committed, and has the gateways that follow the user ask for the new state.
-    pub(super) fn show_user(&mut self, user: Channel, stamped: &Stamped, out: &mut Out) {
-        let channel = match self.holding_mut().map(|it| it.commit_user(&user, stamped)) {
-            None | Some(UserNews::None) => return,
-            Some(UserNews::Connections) => user,
+    pub(super) fn commit_user_change(
+        &mut self,
+        user: Channel,
+        stamped: &StampedChange,
+        out: &mut Output,
+    ) {
+        let channel = match self.data_mut().map(|it| it.commit_user(&user, stamped)) {
+            None | Some(UserNotification::None) => return,
+            Some(UserNotification::Connections) => user,
             // Only the backend is told whether a channel has subscribers.
-            Some(UserNews::Status) if user.inbox_user().is_none() => return,
-            Some(UserNews::Status) => user.status_of_inbox(),
+            Some(UserNotification::Status) if user.inbox_user().is_none() => return,
+            Some(UserNotification::Status) => user.to_status_channel(),
         };
-        let gateways = self.notes.gateways(&channel);
+        let gateways = self.state.gateways(&channel);
         out.send_all(&gateways, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
     }
 
@@ -160,9 +167,9 @@ impl OwnedSlot<'_> {
         channel: &Channel,
         now: Millis,
     ) -> Result<UserState, ErrorCode> {
-        match self.holding().and_then(|holding| known_user_state(holding, channel, now)) {
+        match self.data().and_then(|data| known_user_state(data, channel, now)) {
             Some(state) => Ok(state),
-            None if channel.user().is_some() && self.notes.may_miss_a_holder(now) => {
+            None if channel.user().is_some() && self.state.may_miss_replica(now) => {
                 Err(ErrorCode::Internal)
             }
             None if channel.status_user().is_some() => Ok(UserState::Status(Status::Unknown)),
@@ -174,13 +181,13 @@ impl OwnedSlot<'_> {
 
 /// The state of a user that subscribers of the user's channel are told, if there is a record.
 pub(super) fn known_user_state(
-    holding: &Holding,
+    data: &SlotData,
     channel: &Channel,
     now: Millis,
 ) -> Option<UserState> {
     if channel.status_user().is_some() {
-        let record = holding.user(&channel.inbox_of_status())?;
+        let record = data.user(&channel.to_inbox())?;
         return Some(UserState::Status(record.status(now)));
     }
-    holding.user(channel).filter(|_| channel.inbox_user().is_some()).map(UserRecord::state)
+    data.user(channel).filter(|_| channel.inbox_user().is_some()).map(UserRecord::state)
 }

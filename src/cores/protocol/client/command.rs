@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::protocol::payload::Payload;
 
-use super::fields::{optional, payload, published};
+use super::fields::{optional, payload, publication_payload};
 use super::filter::FilterNode;
 
 /// Flag of a subscribe request: the SDK understands numeric channel ids. JavaScript SDKs that send it also
@@ -40,7 +40,7 @@ pub struct Command<'a> {
     pub(super) presence_stats: Option<ChannelRequest<'a>>,
     #[serde(borrow)]
     pub(super) history: Option<HistoryRequest<'a>>,
-    pub(super) ping: Option<Nothing>,
+    pub(super) ping: Option<EmptyObject>,
     #[serde(borrow)]
     pub(super) send: Option<SendRequest<'a>>,
     #[serde(borrow)]
@@ -79,7 +79,7 @@ pub enum Method<'a> {
     /// A new subscription token.
     SubRefresh(SubRefreshRequest<'a>),
     /// No known request. With id 0 it is the answer to a ping.
-    Nothing,
+    Empty,
 }
 
 impl<'a> Command<'a> {
@@ -97,13 +97,13 @@ impl<'a> Command<'a> {
             .or(self.rpc.map(Method::Rpc))
             .or(self.refresh.map(Method::Refresh))
             .or(self.sub_refresh.map(Method::SubRefresh))
-            .unwrap_or(Method::Nothing)
+            .unwrap_or(Method::Empty)
     }
 }
 
 /// An object whose fields don't matter.
 #[derive(Debug, Default, Deserialize)]
-pub struct Nothing {}
+pub struct EmptyObject {}
 
 /// Fields of `connect`.
 #[derive(Debug, Default, Deserialize)]
@@ -179,7 +179,7 @@ pub struct PublishRequest<'a> {
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
     /// The payload.
-    #[serde(borrow, deserialize_with = "published")]
+    #[serde(borrow, deserialize_with = "publication_payload")]
     pub data: Option<Payload<'a>>,
     /// The entry of a map that the publication would set; not served.
     #[serde(borrow, deserialize_with = "optional")]

@@ -8,46 +8,53 @@ pub(super) struct Decimal<'a> {
     /// How it lies to zero.
     sign: Ordering,
     /// The place of its first digit that isn't zero: 1 = just before the point, 0 = just behind it.
-    place: i64,
+    magnitude: i64,
     /// Its digits from that one to the last one that isn't zero: those before the point as written, and those behind.
     digits: (&'a str, &'a str),
 }
 
 impl<'a> Decimal<'a> {
     /// Reads a number; `None` if the text isn't one.
-    pub(super) fn read(text: &'a str) -> Option<Self> {
+    pub(super) fn parse(text: &'a str) -> Option<Self> {
         let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
         let (number, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let exponent: i32 = exponent.parse().ok()?;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+        let (integer, fraction) = number.split_once('.').unwrap_or((number, "0"));
         let is_number = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-        if !is_number(whole) || !is_number(fraction) {
+        if !is_number(integer) || !is_number(fraction) {
             return None;
         }
-        let (mut whole, mut fraction) =
-            (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
-        let mut place = whole.len() as i64;
-        if whole.is_empty() {
+        let (mut integer, mut fraction) =
+            (integer.trim_start_matches('0'), fraction.trim_end_matches('0'));
+        let mut magnitude = integer.len() as i64;
+        if integer.is_empty() {
             let digits = fraction.trim_start_matches('0');
-            place = -((fraction.len() - digits.len()) as i64);
+            magnitude = -((fraction.len() - digits.len()) as i64);
             fraction = digits;
         }
         if fraction.is_empty() {
-            whole = whole.trim_end_matches('0');
+            integer = integer.trim_end_matches('0');
         }
-        let sign = match (whole.is_empty() && fraction.is_empty(), text.starts_with('-')) {
-            (true, _) => return Some(Self { sign: Ordering::Equal, place: 0, digits: ("", "") }),
+        let sign = match (integer.is_empty() && fraction.is_empty(), text.starts_with('-')) {
+            (true, _) => {
+                return Some(Self { sign: Ordering::Equal, magnitude: 0, digits: ("", "") });
+            }
             (false, true) => Ordering::Less,
             (false, false) => Ordering::Greater,
         };
-        Some(Self { sign, place: place + i64::from(exponent), digits: (whole, fraction) })
+        Some(Self { sign, magnitude: magnitude + i64::from(exponent), digits: (integer, fraction) })
     }
 
     /// How it lies to another number.
-    pub(super) fn order(&self, other: &Self) -> Ordering {
-        let sizes = self.place.cmp(&other.place).then_with(|| self.digits().cmp(other.digits()));
-        let sizes = if self.sign == Ordering::Less { sizes.reverse() } else { sizes };
-        self.sign.cmp(&other.sign).then(sizes)
+    pub(super) fn compare(&self, other: &Self) -> Ordering {
+        let by_absolute_value =
+            self.magnitude.cmp(&other.magnitude).then_with(|| self.digits().cmp(other.digits()));
+        let by_absolute_value = if self.sign == Ordering::Less {
+            by_absolute_value.reverse()
+        } else {
+            by_absolute_value
+        };
+        self.sign.cmp(&other.sign).then(by_absolute_value)
     }
 
     fn digits(&self) -> impl Iterator<Item = u8> + use<'a> {
@@ -59,8 +66,8 @@ impl<'a> Decimal<'a> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Decimal<'_> {
-        Decimal::read(text).expect(text)
+    fn parse(text: &str) -> Decimal<'_> {
+        Decimal::parse(text).expect(text)
     }
 
     #[test]
@@ -85,15 +92,19 @@ mod tests {
             "9007199254740993",
             "1e99999",
         ];
-        for (place, one) in numbers.iter().enumerate() {
-            for (other_place, other) in numbers.iter().enumerate() {
-                assert_eq!(read(one).order(&read(other)), place.cmp(&other_place), "{one} {other}");
+        for (index, one) in numbers.iter().enumerate() {
+            for (other_index, other) in numbers.iter().enumerate() {
+                assert_eq!(
+                    parse(one).compare(&parse(other)),
+                    index.cmp(&other_index),
+                    "{one} {other}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_number_has_many_forms() {
+    fn different_notations_of_a_number_are_equal() {
         for forms in [
             ["-0.0", "00", "0e5"],
             ["1.9e-05", "0.000019", "+19E-6"],
@@ -101,13 +112,13 @@ mod tests {
             ["12.5", "0.125e+2", "1250e-2"],
         ] {
             for form in forms {
-                assert_eq!(read(form).order(&read(forms[0])), Ordering::Equal, "{form}");
+                assert_eq!(parse(form).compare(&parse(forms[0])), Ordering::Equal, "{form}");
             }
         }
         for other in
             ["", "-", "e5", "1e", "1e+", "1e5.5", "1e99999999999", "1.", ".5", "0x1", "NaN"]
         {
-            assert_eq!(Decimal::read(other), None, "{other:?}");
+            assert_eq!(Decimal::parse(other), None, "{other:?}");
         }
     }
 }

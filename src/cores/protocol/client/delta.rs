@@ -5,54 +5,54 @@
 //! offset O of the old payload, and `N:` adds the N bytes behind it. Numbers have 64 as their base.
 use std::collections::HashMap;
 
-use crate::protocol::payload::MARK;
+use crate::protocol::payload::BINARY_MARKER;
 
 /// Bytes that must be equal for a copy. Shorter copies save little beside their own length.
 const BLOCK: usize = 16;
 /// Places in the old payload that are kept for blocks of equal bytes. Without a limit, a payload of equal bytes
 /// would take a time that grows with the square of its length.
-const PLACES_MAX: usize = 8;
+const OFFSETS_MAX: usize = 8;
 const DIGITS: &[u8; 64] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz~";
 
 /// The delta that makes one payload of another. `None` if it would be no shorter, or if either isn't JSON:
 /// clients of the two formats then have different bytes.
-pub fn changes(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
-    if old.starts_with(MARK) || new.starts_with(MARK) {
+pub fn compute_delta(old: &[u8], new: &[u8]) -> Option<Vec<u8>> {
+    if old.starts_with(BINARY_MARKER) || new.starts_with(BINARY_MARKER) {
         return None;
     }
-    Some(delta(old, new)).filter(|delta| delta.len() < new.len())
+    Some(encode_delta(old, new)).filter(|delta| delta.len() < new.len())
 }
 
 /// Both payloads are UTF-8, and so is the delta, because it travels as a text.
-fn delta(old: &[u8], new: &[u8]) -> Vec<u8> {
+fn encode_delta(old: &[u8], new: &[u8]) -> Vec<u8> {
     let mut delta = Vec::with_capacity(64);
-    number(&mut delta, new.len() as u32);
+    write_number(&mut delta, new.len() as u32);
     delta.push(b'\n');
-    let blocks = blocks(old);
-    let (mut at, mut written) = (0, 0);
-    while at + BLOCK <= new.len() {
-        match longest(old, new, (written, at), &blocks) {
-            Some(copy) => {
-                add(&mut delta, &new[written..copy.to]);
-                number(&mut delta, copy.len as u32);
+    let blocks = index_blocks(old);
+    let (mut index, mut written) = (0, 0);
+    while index + BLOCK <= new.len() {
+        match longest_match(old, new, (written, index), &blocks) {
+            Some(matched) => {
+                write_insert(&mut delta, &new[written..matched.to]);
+                write_number(&mut delta, matched.len as u32);
                 delta.push(b'@');
-                number(&mut delta, copy.from as u32);
+                write_number(&mut delta, matched.from as u32);
                 delta.push(b',');
-                at = copy.to + copy.len;
-                written = at;
+                index = matched.to + matched.len;
+                written = index;
             }
-            None => at += 1,
+            None => index += 1,
         }
     }
-    add(&mut delta, &new[written..]);
-    number(&mut delta, checksum(new));
+    write_insert(&mut delta, &new[written..]);
+    write_number(&mut delta, checksum(new));
     delta.push(b';');
     delta
 }
 
 /// Equal bytes in both payloads.
 #[derive(Clone, Copy)]
-struct Copy {
+struct Match {
     from: usize,
     to: usize,
     len: usize,
@@ -60,34 +60,38 @@ struct Copy {
 
 /// The places of each block of the old payload. Blocks don't overlap, so an equal part of twice their length
 /// always has a whole one.
-fn blocks(old: &[u8]) -> HashMap<&[u8], Vec<usize>> {
+fn index_blocks(old: &[u8]) -> HashMap<&[u8], Vec<usize>> {
     let mut blocks: HashMap<&[u8], Vec<usize>> = HashMap::with_capacity(old.len() / BLOCK);
     for (number, block) in old.chunks_exact(BLOCK).enumerate() {
-        let places = blocks.entry(block).or_default();
-        if places.len() < PLACES_MAX {
-            places.push(number * BLOCK);
+        let offsets = blocks.entry(block).or_default();
+        if offsets.len() < OFFSETS_MAX {
+            offsets.push(number * BLOCK);
         }
     }
     blocks
 }
 
 /// The longest copy around the block at `at`, which mustn't reach back beyond `written`.
-fn longest(
+fn longest_match(
     old: &[u8],
     new: &[u8],
-    (written, at): (usize, usize),
+    (written, index): (usize, usize),
     blocks: &HashMap<&[u8], Vec<usize>>,
-) -> Option<Copy> {
-    let places = blocks.get(&new[at..at + BLOCK])?;
-    let copies = places.iter().map(|&place| {
-        let before = equal(old[..place].iter().rev(), new[written..at].iter().rev());
-        let behind = equal(&old[place..], &new[at..]);
-        Copy { from: place - before, to: at - before, len: before + behind }
+) -> Option<Match> {
+    let offsets = blocks.get(&new[index..index + BLOCK])?;
+    let candidates = offsets.iter().map(|&offset| {
+        let before =
+            common_prefix_len(old[..offset].iter().rev(), new[written..index].iter().rev());
+        let after = common_prefix_len(&old[offset..], &new[index..]);
+        Match { from: offset - before, to: index - before, len: before + after }
     });
-    copies.map(|copy| whole(new, copy)).max_by_key(|copy| copy.len).filter(|copy| copy.len >= BLOCK)
+    candidates
+        .map(|matched| trim_to_char_boundaries(new, matched))
+        .max_by_key(|matched| matched.len)
+        .filter(|matched| matched.len >= BLOCK)
 }
 
-fn equal<'a>(
+fn common_prefix_len<'a>(
     one: impl IntoIterator<Item = &'a u8>,
     other: impl IntoIterator<Item = &'a u8>,
 ) -> usize {
@@ -95,23 +99,24 @@ fn equal<'a>(
 }
 
 /// Leaves out the parts of letters at both ends of a copy, so that what stands between copies is whole.
-fn whole(new: &[u8], copy: Copy) -> Copy {
-    let inner = |place: &usize| new.get(*place).is_some_and(|byte| byte & 0xc0 == 0x80);
-    let end = copy.to + copy.len;
-    let first = (copy.to..end).take_while(inner).count();
-    let last = (copy.to + first..=end).rev().take_while(inner).count();
-    Copy { from: copy.from + first, to: copy.to + first, len: copy.len - first - last }
+fn trim_to_char_boundaries(new: &[u8], matched: Match) -> Match {
+    let is_continuation_byte =
+        |offset: &usize| new.get(*offset).is_some_and(|byte| byte & 0xc0 == 0x80);
+    let end = matched.to + matched.len;
+    let first = (matched.to..end).take_while(is_continuation_byte).count();
+    let last = (matched.to + first..=end).rev().take_while(is_continuation_byte).count();
+    Match { from: matched.from + first, to: matched.to + first, len: matched.len - first - last }
 }
 
-fn add(delta: &mut Vec<u8>, bytes: &[u8]) {
+fn write_insert(delta: &mut Vec<u8>, bytes: &[u8]) {
     if !bytes.is_empty() {
-        number(delta, bytes.len() as u32);
+        write_number(delta, bytes.len() as u32);
         delta.push(b':');
         delta.extend_from_slice(bytes);
     }
 }
 
-fn number(delta: &mut Vec<u8>, number: u32) {
+fn write_number(delta: &mut Vec<u8>, number: u32) {
     let digits = (32 - number.leading_zeros()).div_ceil(6).max(1);
     delta.extend((0..digits).rev().map(|digit| DIGITS[(number >> (6 * digit)) as usize & 63]));
 }
@@ -131,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    fn value(digits: &[u8]) -> usize {
+    fn parse_number(digits: &[u8]) -> usize {
         digits.iter().fold(0, |value, digit| {
             value * 64 + DIGITS.iter().position(|known| known == digit).expect("a digit")
         })
@@ -139,25 +144,25 @@ mod tests {
 
     /// Makes the new payload as an SDK does.
     fn apply(old: &[u8], delta: &[u8]) -> Vec<u8> {
-        let sign = |from: usize| {
+        let next_delimiter = |from: usize| {
             let end = delta[from..].iter().position(|byte| b"\n@,:;".contains(byte));
             from + end.expect("a sign behind each number")
         };
-        let mut at = sign(0);
-        let len = value(&delta[..at]);
+        let mut index = next_delimiter(0);
+        let len = parse_number(&delta[..index]);
         let mut new = vec![];
         loop {
-            let end = sign(at + 1);
-            let count = value(&delta[at + 1..end]);
+            let end = next_delimiter(index + 1);
+            let count = parse_number(&delta[index + 1..end]);
             match delta[end] {
                 b'@' => {
-                    at = sign(end + 1);
-                    let from = value(&delta[end + 1..at]);
+                    index = next_delimiter(end + 1);
+                    let from = parse_number(&delta[end + 1..index]);
                     new.extend_from_slice(&old[from..from + count]);
                 }
                 b':' => {
-                    at = end + count;
-                    new.extend_from_slice(&delta[end + 1..=at]);
+                    index = end + count;
+                    new.extend_from_slice(&delta[end + 1..=index]);
                 }
                 _ => {
                     assert_eq!((new.len(), checksum(&new) as usize), (len, count));
@@ -168,13 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn it_has_the_form_of_fossil() {
+    fn deltas_use_the_fossil_format() {
         let old = b"{\"price\":100,\"name\":\"a share\"}";
         let new = b"{\"price\":101,\"name\":\"a share\"}";
         // 30 bytes; the first 11 are new, because the block with the change isn't in the old payload.
-        assert_eq!(delta(old, old), b"U\nU@0,1aVY_s;");
-        assert_eq!(apply(old, &delta(old, new)), new);
-        assert_eq!(delta(b"", b""), b"0\n0;");
+        assert_eq!(encode_delta(old, old), b"U\nU@0,1aVY_s;");
+        assert_eq!(apply(old, &encode_delta(old, new)), new);
+        assert_eq!(encode_delta(b"", b""), b"0\n0;");
     }
 
     #[test]
@@ -184,14 +189,14 @@ mod tests {
             format!("[{}]", shares.collect::<Vec<_>>().join(","))
         };
         let (old, new) = (payload(100), payload(100).replace("\"price\":170", "\"price\":171"));
-        let delta = delta(old.as_bytes(), new.as_bytes());
+        let delta = encode_delta(old.as_bytes(), new.as_bytes());
         assert_eq!(apply(old.as_bytes(), &delta), new.as_bytes());
         assert!(delta.len() < 50, "{} of {} bytes", delta.len(), new.len());
     }
 
     proptest! {
         #[test]
-        fn the_new_payload_comes_back(
+        fn applying_a_delta_restores_the_new_payload(
             parts in prop::collection::vec((0..6_usize, 0..6_usize, any::<bool>()), 0..60)
         ) {
             let words = ["aaaaaaaaaaaaaaaaaaaa", "{\"user\":\"é€𝄞é€𝄞é\"}", "x", "𝄞", "0123456789abcdefghij", ""];
@@ -202,7 +207,7 @@ mod tests {
                 parts.iter().map(word).collect()
             };
             let (old, new) = (text(false), text(true));
-            let delta = delta(old.as_bytes(), new.as_bytes());
+            let delta = encode_delta(old.as_bytes(), new.as_bytes());
             prop_assert!(std::str::from_utf8(&delta).is_ok());
             prop_assert_eq!(apply(old.as_bytes(), &delta), new.into_bytes());
         }

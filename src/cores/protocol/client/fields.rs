@@ -1,5 +1,5 @@
 //! Reads the fields of commands. An optional field that is empty counts as absent, whatever its type: PHP
-//! writes an empty object as `[]`, and other languages send `null`, `""` or `false` for "not given".
+//! writes an empty object as `[]`, and other languages send `from_null`, `""` or `false` for "not given".
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,25 +20,25 @@ pub(super) trait FieldType<'de>: Default {
     /// The type, as an error names it.
     const EXPECTED: &'static str;
 
-    fn null() -> Option<Self> {
+    fn from_null() -> Option<Self> {
         Some(Self::default())
     }
 
-    fn yes() -> Option<Self> {
+    fn from_true() -> Option<Self> {
         None
     }
 
-    fn text(_text: Cow<'de, str>) -> Option<Self> {
+    fn from_string(_text: Cow<'de, str>) -> Option<Self> {
         None
     }
 
-    fn number(_number: i128) -> Option<Self> {
+    fn from_integer(_number: i128) -> Option<Self> {
         None
     }
 
-    fn object<A: MapAccess<'de>>(mut object: A) -> Result<Self, A::Error> {
+    fn from_object<A: MapAccess<'de>>(mut object: A) -> Result<Self, A::Error> {
         match object.next_key::<Cow<'de, str>>()? {
-            Some(_) => Err(wrong::<Self, _>("an object")),
+            Some(_) => Err(type_error::<Self, _>("an object")),
             None => Ok(Self::default()),
         }
     }
@@ -47,7 +47,7 @@ pub(super) trait FieldType<'de>: Default {
 impl<'de> FieldType<'de> for Cow<'de, str> {
     const EXPECTED: &'static str = "a text";
 
-    fn text(text: Cow<'de, str>) -> Option<Self> {
+    fn from_string(text: Cow<'de, str>) -> Option<Self> {
         Some(text)
     }
 }
@@ -55,7 +55,7 @@ impl<'de> FieldType<'de> for Cow<'de, str> {
 impl FieldType<'_> for bool {
     const EXPECTED: &'static str = "true or false";
 
-    fn yes() -> Option<Self> {
+    fn from_true() -> Option<Self> {
         Some(true)
     }
 }
@@ -63,7 +63,7 @@ impl FieldType<'_> for bool {
 impl FieldType<'_> for u32 {
     const EXPECTED: &'static str = "a whole number of at most 32 bits";
 
-    fn number(number: i128) -> Option<Self> {
+    fn from_integer(number: i128) -> Option<Self> {
         number.try_into().ok()
     }
 }
@@ -71,20 +71,20 @@ impl FieldType<'_> for u32 {
 impl FieldType<'_> for u64 {
     const EXPECTED: &'static str = "a whole number of at most 64 bits";
 
-    fn number(number: i128) -> Option<Self> {
+    fn from_integer(number: i128) -> Option<Self> {
         number.try_into().ok()
     }
 }
 
-/// `null` is refused: JavaScript writes `Infinity` as `null`, so it could mean all or none.
+/// `from_null` is refused: JavaScript writes `Infinity` as `from_null`, so it could mean all or none.
 impl FieldType<'_> for Limit {
     const EXPECTED: &'static str = "a whole number (-1 for as many as allowed)";
 
-    fn null() -> Option<Self> {
+    fn from_null() -> Option<Self> {
         None
     }
 
-    fn number(number: i128) -> Option<Self> {
+    fn from_integer(number: i128) -> Option<Self> {
         number.try_into().ok().map(Limit)
     }
 }
@@ -92,7 +92,7 @@ impl FieldType<'_> for Limit {
 impl<'de> FieldType<'de> for Option<Since<'de>> {
     const EXPECTED: &'static str = "an object with offset and epoch";
 
-    fn object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
+    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
         Since::deserialize(MapAccessDeserializer::new(object)).map(Some)
     }
 }
@@ -100,7 +100,7 @@ impl<'de> FieldType<'de> for Option<Since<'de>> {
 impl<'de> FieldType<'de> for Option<FilterNode> {
     const EXPECTED: &'static str = "an object with a filter by tags";
 
-    fn object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
+    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
         let node = FilterNode::deserialize(MapAccessDeserializer::new(object))?;
         Ok(Some(node).filter(|node| *node != FilterNode::default()))
     }
@@ -109,37 +109,39 @@ impl<'de> FieldType<'de> for Option<FilterNode> {
 impl<'de> FieldType<'de> for BTreeMap<String, SubscribeRequest<'de>> {
     const EXPECTED: &'static str = "an object of subscriptions by channel";
 
-    fn object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
+    fn from_object<A: MapAccess<'de>>(object: A) -> Result<Self, A::Error> {
         BTreeMap::deserialize(MapAccessDeserializer::new(object))
     }
 }
 
 /// Reads an optional field.
 pub(super) fn optional<'de, T: FieldType<'de>, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<T, D::Error> {
-    from.deserialize_any(Optional(PhantomData))
+    deserializer.deserialize_any(OptionalVisitor(PhantomData))
 }
 
-/// Reads a payload; `null` is one.
-pub fn payload<'de, D: Deserializer<'de>>(from: D) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(from).map(Some)
+/// Reads a payload; `from_null` is one.
+pub fn payload<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<&'de RawValue>, D::Error> {
+    <&RawValue>::deserialize(deserializer).map(Some)
 }
 
 /// Reads the payload of a publication.
-pub(super) fn published<'de, D: Deserializer<'de>>(
-    from: D,
+pub(super) fn publication_payload<'de, D: Deserializer<'de>>(
+    deserializer: D,
 ) -> Result<Option<Payload<'de>>, D::Error> {
-    Ok(payload(from)?.map(Payload::Json))
+    Ok(payload(deserializer)?.map(Payload::Json))
 }
 
-fn wrong<'de, T: FieldType<'de>, E: Error>(found: impl fmt::Display) -> E {
+fn type_error<'de, T: FieldType<'de>, E: Error>(found: impl fmt::Display) -> E {
     E::custom(format_args!("{found} where {} belongs", T::EXPECTED))
 }
 
-struct Optional<T>(PhantomData<T>);
+struct OptionalVisitor<T>(PhantomData<T>);
 
-impl<'de, T: FieldType<'de>> Visitor<'de> for Optional<T> {
+impl<'de, T: FieldType<'de>> Visitor<'de> for OptionalVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -147,47 +149,47 @@ impl<'de, T: FieldType<'de>> Visitor<'de> for Optional<T> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<T, E> {
-        T::null().ok_or_else(|| wrong::<T, _>("null"))
+        T::from_null().ok_or_else(|| type_error::<T, _>("null"))
     }
 
-    fn visit_bool<E: Error>(self, on: bool) -> Result<T, E> {
-        if !on {
+    fn visit_bool<E: Error>(self, value: bool) -> Result<T, E> {
+        if !value {
             return Ok(T::default());
         }
-        T::yes().ok_or_else(|| wrong::<T, _>("true"))
+        T::from_true().ok_or_else(|| type_error::<T, _>("true"))
     }
 
     fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<T, E> {
         if text.is_empty() {
             return Ok(T::default());
         }
-        T::text(Cow::Borrowed(text)).ok_or_else(|| wrong::<T, _>("a text"))
+        T::from_string(Cow::Borrowed(text)).ok_or_else(|| type_error::<T, _>("a text"))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        T::text(Cow::Owned(text.to_owned())).ok_or_else(|| wrong::<T, _>("a text"))
+        T::from_string(Cow::Owned(text.to_owned())).ok_or_else(|| type_error::<T, _>("a text"))
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<T, E> {
-        T::number(number.into()).ok_or_else(|| wrong::<T, _>(number))
+        T::from_integer(number.into()).ok_or_else(|| type_error::<T, _>(number))
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
-        T::number(number.into()).ok_or_else(|| wrong::<T, _>(number))
+        T::from_integer(number.into()).ok_or_else(|| type_error::<T, _>(number))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<T, E> {
-        Err(wrong::<T, _>(number))
+        Err(type_error::<T, _>(number))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<T, A::Error> {
         match list.next_element::<&RawValue>()? {
-            Some(_) => Err(wrong::<T, _>("a list")),
+            Some(_) => Err(type_error::<T, _>("a list")),
             None => Ok(T::default()),
         }
     }
 
     fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<T, A::Error> {
-        T::object(object)
+        T::from_object(object)
     }
 }

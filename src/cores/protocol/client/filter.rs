@@ -35,12 +35,12 @@ pub struct FilterNode {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FilterError {
     /// It has a word that isn't known.
-    #[error("tf.{field}: {word:?} isn't known")]
+    #[error("tf.{field}: {operator:?} isn't known")]
     Unknown {
         /// The field with the word.
         field: &'static str,
         /// The word.
-        word: String,
+        operator: String,
     },
     /// A condition names no tag.
     #[error("tf: a condition has no key")]
@@ -69,22 +69,22 @@ pub enum Filter {
     /// This one doesn't match.
     Not(Box<Filter>),
     /// A tag passes a test.
-    Tag(String, Test),
+    Tag(String, TagPredicate),
 }
 
 /// A test of one tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Test {
+pub enum TagPredicate {
     /// It is there, or it isn't.
     Exists(bool),
     /// It has this value, or (`false`) it has another one or isn't there.
-    Is(String, bool),
+    Equals(String, bool),
     /// It has one of these values, or none of them. A tag that isn't there counts as empty.
     OneOf(Vec<String>, bool),
     /// It begins with this.
-    Starts(String),
+    StartsWith(String),
     /// It ends with this.
-    Ends(String),
+    EndsWith(String),
     /// It contains this.
     Contains(String),
     /// It is a number that lies to this one as one of these says.
@@ -95,28 +95,28 @@ impl TryFrom<FilterNode> for Filter {
     type Error = FilterError;
 
     fn try_from(node: FilterNode) -> Result<Self, FilterError> {
-        checked(node, &mut Room { conditions: CONDITIONS_MAX, bytes: BYTES_MAX })
+        validate(node, &mut Budget { conditions: CONDITIONS_MAX, bytes: BYTES_MAX })
     }
 }
 
 /// The room that is left for the rest of a filter.
-struct Room {
+struct Budget {
     conditions: usize,
     bytes: usize,
 }
 
-fn checked(node: FilterNode, left: &mut Room) -> Result<Filter, FilterError> {
-    left.conditions = left.conditions.checked_sub(1).ok_or(FilterError::Conditions)?;
+fn validate(node: FilterNode, budget: &mut Budget) -> Result<Filter, FilterError> {
+    budget.conditions = budget.conditions.checked_sub(1).ok_or(FilterError::Conditions)?;
     if node.op.is_empty() {
-        let words = [&node.key, &node.val].into_iter().chain(&node.vals);
-        let bytes = words.map(|word| size_of::<String>() + word.len()).sum();
-        left.bytes = left.bytes.checked_sub(bytes).ok_or(FilterError::Bytes)?;
-        return condition(node);
+        let strings = [&node.key, &node.val].into_iter().chain(&node.vals);
+        let bytes = strings.map(|string| size_of::<String>() + string.len()).sum();
+        budget.bytes = budget.bytes.checked_sub(bytes).ok_or(FilterError::Bytes)?;
+        return parse_condition(node);
     }
     let count = node.nodes.len();
     let mut nodes = Vec::with_capacity(count.min(CONDITIONS_MAX));
-    for below in node.nodes {
-        nodes.push(checked(below, left)?);
+    for child in node.nodes {
+        nodes.push(validate(child, budget)?);
     }
     match (&*node.op, nodes.pop()) {
         ("and" | "or", Some(last)) => {
@@ -125,11 +125,11 @@ fn checked(node: FilterNode, left: &mut Room) -> Result<Filter, FilterError> {
         }
         ("not", Some(only)) if count == 1 => Ok(Filter::Not(Box::new(only))),
         ("and" | "or" | "not", _) => Err(FilterError::Nodes(node.op, count)),
-        _ => Err(FilterError::Unknown { field: "op", word: node.op }),
+        _ => Err(FilterError::Unknown { field: "op", operator: node.op }),
     }
 }
 
-fn condition(node: FilterNode) -> Result<Filter, FilterError> {
+fn parse_condition(node: FilterNode) -> Result<Filter, FilterError> {
     use Ordering::{Equal, Greater, Less};
     let FilterNode { key, cmp, val, mut vals, .. } = node;
     // The node keeps them for long, and reading them left up to as much room again.
@@ -137,39 +137,41 @@ fn condition(node: FilterNode) -> Result<Filter, FilterError> {
     if key.is_empty() {
         return Err(FilterError::Key);
     }
-    let orders: &[Ordering] = match &*cmp {
+    let orderings: &[Ordering] = match &*cmp {
         "gt" => &[Greater],
         "gte" => &[Greater, Equal],
         "lt" => &[Less],
         "lte" => &[Less, Equal],
         _ => &[],
     };
-    let test = match &*cmp {
-        "eq" => Test::Is(val, true),
-        "neq" => Test::Is(val, false),
-        "in" => Test::OneOf(vals, true),
-        "nin" => Test::OneOf(vals, false),
-        "ex" => Test::Exists(true),
-        "nex" => Test::Exists(false),
-        "sw" => Test::Starts(val),
-        "ew" => Test::Ends(val),
-        "ct" => Test::Contains(val),
-        _ if orders.is_empty() => return Err(FilterError::Unknown { field: "cmp", word: cmp }),
-        _ if Decimal::read(&val).is_none() => return Err(FilterError::Number(val, cmp)),
-        _ => Test::Number(val, orders),
+    let predicate = match &*cmp {
+        "eq" => TagPredicate::Equals(val, true),
+        "neq" => TagPredicate::Equals(val, false),
+        "in" => TagPredicate::OneOf(vals, true),
+        "nin" => TagPredicate::OneOf(vals, false),
+        "ex" => TagPredicate::Exists(true),
+        "nex" => TagPredicate::Exists(false),
+        "sw" => TagPredicate::StartsWith(val),
+        "ew" => TagPredicate::EndsWith(val),
+        "ct" => TagPredicate::Contains(val),
+        _ if orderings.is_empty() => {
+            return Err(FilterError::Unknown { field: "cmp", operator: cmp });
+        }
+        _ if Decimal::parse(&val).is_none() => return Err(FilterError::Number(val, cmp)),
+        _ => TagPredicate::Number(val, orderings),
     };
-    Ok(Filter::Tag(key, test))
+    Ok(Filter::Tag(key, predicate))
 }
 
 impl Filter {
     /// Bytes of memory that it takes.
-    pub fn bytes(&self) -> usize {
-        let below = match self {
-            Self::All(filters) | Self::Any(filters) => filters.iter().map(Self::bytes).sum(),
-            Self::Not(filter) => filter.bytes(),
-            Self::Tag(name, test) => text_bytes(name) + test.bytes(),
+    pub fn size_bytes(&self) -> usize {
+        let children_bytes = match self {
+            Self::All(filters) | Self::Any(filters) => filters.iter().map(Self::size_bytes).sum(),
+            Self::Not(filter) => filter.size_bytes(),
+            Self::Tag(name, predicate) => string_heap_bytes(name) + predicate.size_bytes(),
         };
-        size_of::<Self>() + below
+        size_of::<Self>() + children_bytes
     }
 
     /// Whether a publication with these tags passes.
@@ -178,45 +180,46 @@ impl Filter {
             Self::All(filters) => filters.iter().all(|filter| filter.matches(tags)),
             Self::Any(filters) => filters.iter().any(|filter| filter.matches(tags)),
             Self::Not(filter) => !filter.matches(tags),
-            Self::Tag(name, test) => test.passes(tags.get(name).map(String::as_str)),
+            Self::Tag(name, predicate) => predicate.matches(tags.get(name).map(String::as_str)),
         }
     }
 }
 
 /// Bytes that a text takes beside itself: the least that an allocator gives, or its bytes and a header.
-fn text_bytes(text: &str) -> usize {
+fn string_heap_bytes(text: &str) -> usize {
     if text.is_empty() { 0 } else { (text.len() + 8).max(32) }
 }
 
-impl Test {
-    fn bytes(&self) -> usize {
+impl TagPredicate {
+    fn size_bytes(&self) -> usize {
         match self {
             Self::Exists(_) => 0,
             Self::OneOf(values, _) => {
                 values.capacity() * size_of::<String>()
-                    + values.iter().map(|value| text_bytes(value)).sum::<usize>()
+                    + values.iter().map(|value| string_heap_bytes(value)).sum::<usize>()
             }
-            Self::Is(value, _)
-            | Self::Starts(value)
-            | Self::Ends(value)
+            Self::Equals(value, _)
+            | Self::StartsWith(value)
+            | Self::EndsWith(value)
             | Self::Contains(value)
-            | Self::Number(value, _) => text_bytes(value),
+            | Self::Number(value, _) => string_heap_bytes(value),
         }
     }
 
-    fn passes(&self, value: Option<&str>) -> bool {
+    fn matches(&self, value: Option<&str>) -> bool {
         match self {
-            Self::Exists(wanted) => value.is_some() == *wanted,
-            Self::Is(wanted, is) => (value == Some(wanted)) == *is,
-            Self::OneOf(wanted, is) => {
-                wanted.iter().any(|wanted| wanted == value.unwrap_or_default()) == *is
+            Self::Exists(expected) => value.is_some() == *expected,
+            Self::Equals(expected, should_match) => (value == Some(expected)) == *should_match,
+            Self::OneOf(expected, should_match) => {
+                expected.iter().any(|expected| expected == value.unwrap_or_default())
+                    == *should_match
             }
-            Self::Starts(part) => value.is_some_and(|value| value.starts_with(&**part)),
-            Self::Ends(part) => value.is_some_and(|value| value.ends_with(&**part)),
+            Self::StartsWith(part) => value.is_some_and(|value| value.starts_with(&**part)),
+            Self::EndsWith(part) => value.is_some_and(|value| value.ends_with(&**part)),
             Self::Contains(part) => value.is_some_and(|value| value.contains(&**part)),
-            Self::Number(other, orders) => {
-                let numbers = value.and_then(Decimal::read).zip(Decimal::read(other));
-                numbers.is_some_and(|(number, other)| orders.contains(&number.order(&other)))
+            Self::Number(other, orderings) => {
+                let numbers = value.and_then(Decimal::parse).zip(Decimal::parse(other));
+                numbers.is_some_and(|(number, other)| orderings.contains(&number.compare(&other)))
             }
         }
     }
@@ -231,12 +234,12 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_tested() {
+    fn conditions_are_evaluated() {
         let tags: BTreeMap<String, String> =
             [("lang", "en"), ("price", "10.50"), ("change", "1.9e-05"), ("id", "9007199254740993")]
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .into();
-        for (condition, passes) in [
+        for (condition, should_match) in [
             (r#""key":"lang","cmp":"eq","val":"en""#, true),
             (r#""key":"none","cmp":"eq","val":"en""#, false),
             (r#""key":"none","cmp":"neq","val":"en""#, true),
@@ -256,7 +259,7 @@ mod tests {
             (r#""key":"lang","cmp":"gt","val":"1""#, false),
         ] {
             let filter = filter(&format!("{{{condition}}}")).expect("a filter");
-            assert_eq!(filter.matches(&tags), passes, "{condition}");
+            assert_eq!(filter.matches(&tags), should_match, "{condition}");
         }
     }
 
@@ -264,7 +267,7 @@ mod tests {
     fn conditions_are_combined() {
         let yes = r#"{"key":"a","cmp":"nex"}"#;
         let no = r#"{"key":"a","cmp":"ex"}"#;
-        for (op, nodes, passes) in [
+        for (op, nodes, should_match) in [
             ("and", [yes, yes].join(","), true),
             ("and", [yes, no].join(","), false),
             ("or", [no, yes].join(","), true),
@@ -273,14 +276,14 @@ mod tests {
         ] {
             let filter =
                 filter(&format!(r#"{{"op":"{op}","nodes":[{nodes}]}}"#)).expect("a filter");
-            assert_eq!(filter.matches(&BTreeMap::new()), passes, "{op} {nodes}");
+            assert_eq!(filter.matches(&BTreeMap::new()), should_match, "{op} {nodes}");
         }
     }
 
     #[test]
-    fn a_filter_that_cannot_be_used_says_why() {
+    fn an_invalid_filter_reports_the_reason() {
         let many = vec![r#"{"key":"a","cmp":"ex"}"#; CONDITIONS_MAX].join(",");
-        for (json, why) in [
+        for (json, reason) in [
             (r#"{"cmp":"ex"}"#.to_owned(), "no key"),
             (r#"{"key":"a","cmp":"like"}"#.to_owned(), "tf.cmp: \"like\""),
             (r#"{"key":"a","cmp":"gt","val":"x"}"#.to_owned(), "no number"),
@@ -289,8 +292,8 @@ mod tests {
             (format!(r#"{{"op":"or","nodes":[{many}]}}"#), "more than 64"),
             (format!(r#"{{"key":"a","cmp":"in","vals":[{}""]}}"#, "\"\",".repeat(700)), "16384"),
         ] {
-            let error = filter(&json).expect_err(why).to_string();
-            assert!(error.contains(why), "{error}");
+            let error = filter(&json).expect_err(reason).to_string();
+            assert!(error.contains(reason), "{error}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
-use crate::protocol::codes::{ErrorCode, Unsubscribe};
+use crate::protocol::codes::{ErrorCode, UnsubscribeCode};
 use crate::protocol::ids::{ClientId, Epoch, Incarnation, Position, StreamEpoch};
 use crate::protocol::message::{ClientInfo, Message, Publication};
 
@@ -18,7 +18,7 @@ const LINES: &str = include_str!("../../../../tests/golden/client-messages.txt")
 const CLIENT: ClientId = ClientId(0xffee_ddcc_bbaa_9988_7766_5544_3322_1100);
 const EPOCH: StreamEpoch =
     StreamEpoch { epoch: Epoch { term: 7, owner: Incarnation(9) }, index: 3 };
-const AT: Position = Position { epoch: EPOCH, offset: 300 };
+const POSITION: Position = Position { epoch: EPOCH, offset: 300 };
 
 /// The Protobuf and the JSON of the messages of one kind.
 fn lines(kind: &str) -> impl Iterator<Item = (Vec<u8>, &'static str)> {
@@ -27,7 +27,7 @@ fn lines(kind: &str) -> impl Iterator<Item = (Vec<u8>, &'static str)> {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal digits");
+    let byte = |index| u8::from_str_radix(&text[index..index + 2], 16).expect("hexadecimal digits");
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
@@ -42,7 +42,7 @@ fn describe(command: Command<'_>) -> String {
     match command.method() {
         // Their payloads are of different kinds until they are carried.
         Method::Publish(PublishRequest { channel, data, key }) => {
-            format!("{id} {channel} {key} {:?}", data.map(|data| data.carried()))
+            format!("{id} {channel} {key} {:?}", data.map(|data| data.to_internal()))
         }
         other => format!("{id} {other:?}"),
     }
@@ -53,11 +53,11 @@ fn commands_mean_the_same_in_both_formats() {
     let mut kinds = std::collections::HashSet::new();
     for (bytes, json) in lines("Command") {
         let frame = frame(&bytes);
-        let mut binary = binary_commands(&frame);
+        let mut binary = protobuf_commands(&frame);
         let binary = binary.next().expect("one").expect("valid");
-        let text = commands(json).next().expect("one").expect("valid");
+        let text = json_commands(json).next().expect("one").expect("valid");
         kinds.insert(std::mem::discriminant(
-            &commands(json).next().expect("one").expect("valid").method(),
+            &json_commands(json).next().expect("one").expect("valid").method(),
         ));
         assert_eq!(describe(binary), describe(text), "{json}");
     }
@@ -82,7 +82,7 @@ fn replies() -> Vec<ClientReply<'static>> {
     let publications =
         vec![Publication { epoch: EPOCH, offset: 301, message: message().into() }; 2];
     let subscribed = SubscribeResult {
-        position: Some(AT),
+        position: Some(POSITION),
         was_recovering: true,
         recovered: true,
         publications: publications.leak(),
@@ -92,7 +92,10 @@ fn replies() -> Vec<ClientReply<'static>> {
     };
     vec![
         ClientReply::Error(ErrorCode::Internal),
-        ClientReply::Refused { code: ErrorCode::PermissionDenied, why: "allow_publish isn't set" },
+        ClientReply::Refused {
+            code: ErrorCode::PermissionDenied,
+            reason: "allow_publish isn't set",
+        },
         ClientReply::Connect(ConnectResult {
             client: CLIENT,
             version: "0.1.0",
@@ -116,48 +119,52 @@ fn replies() -> Vec<ClientReply<'static>> {
 }
 
 /// All messages to clients in one format.
-fn written(format: Format) -> Vec<Vec<u8>> {
+fn encode_all(format: Format) -> Vec<Vec<u8>> {
     let (message, info) = (message(), info());
     let publication = PublicationFields {
         message: &message,
         offset: 301,
         epoch: Some(EPOCH),
-        content: Content::Plain,
+        content: Content::Full,
     };
-    let reached = SubscribeResult { position: Some(AT), data: b"[1]", ..Default::default() };
+    let subscribed =
+        SubscribeResult { position: Some(POSITION), data: b"[1]", ..Default::default() };
     let channel = "chat:lobby";
     let pushes = [
         Push::Publication { channel, publication },
         Push::Join { channel, info: &info },
         Push::Leave { channel, info: &info },
-        Push::Unsubscribe { channel, why: Unsubscribe::InsufficientState },
-        Push::Subscribe { channel, result: reached },
+        Push::Unsubscribe { channel, reason: UnsubscribeCode::InsufficientState },
+        Push::Subscribe { channel, result: subscribed },
     ];
-    let mut written: Vec<Vec<u8>> = Vec::new();
+    let mut encoded: Vec<Vec<u8>> = Vec::new();
     for reply in replies() {
-        written.push(Vec::new());
-        format.reply(written.last_mut().expect("one"), 70_000, &reply);
+        encoded.push(Vec::new());
+        format.reply(encoded.last_mut().expect("one"), 70_000, &reply);
     }
     for push in pushes {
-        written.push(Vec::new());
-        format.push(written.last_mut().expect("one"), &push);
+        encoded.push(Vec::new());
+        format.push(encoded.last_mut().expect("one"), &push);
     }
-    let end = format.end_presence(std::slice::from_ref(&info));
+    let suffix = format.presence_suffix(std::slice::from_ref(&info));
     let mut presence = Vec::new();
-    format.begin_presence(&mut presence, 5, end.len());
-    written.push([presence, end].concat());
-    let end =
-        format.end_history(&[Publication { epoch: EPOCH, offset: 301, message: message.into() }]);
+    format.write_presence_prefix(&mut presence, 5, suffix.len());
+    encoded.push([presence, suffix].concat());
+    let suffix = format.history_suffix(&[Publication {
+        epoch: EPOCH,
+        offset: 301,
+        message: message.into(),
+    }]);
     let mut history = Vec::new();
-    format.begin_history(&mut history, 6, AT, end.len());
-    written.push([history, end].concat());
-    written
+    format.write_history_prefix(&mut history, 6, POSITION, suffix.len());
+    encoded.push([history, suffix].concat());
+    encoded
 }
 
 #[test]
 fn messages_to_clients_are_written_as_in_the_golden_file() {
     let mut missing = String::new();
-    for (binary, text) in written(Format::Protobuf).iter().zip(written(Format::Json)) {
+    for (binary, text) in encode_all(Format::Protobuf).iter().zip(encode_all(Format::Json)) {
         assert_eq!(message_len(binary), binary.len(), "one message");
         let length = binary.iter().take_while(|byte| **byte > 0x7f).count() + 1;
         let text = String::from_utf8(text).expect("JSON");

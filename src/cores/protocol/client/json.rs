@@ -33,7 +33,7 @@ impl<'a> Object<'a> {
     }
 
     /// Goes on with an object that has fields already.
-    pub(super) fn go_on(out: &'a mut Vec<u8>) -> Self {
+    pub(super) fn resume(out: &'a mut Vec<u8>) -> Self {
         Self { out, empty: false }
     }
 
@@ -41,7 +41,7 @@ impl<'a> Object<'a> {
     // With the name known, this is a copy of some bytes; each publication has ten fields.
     #[inline(always)]
     pub(super) fn field(&mut self, name: &str) -> &mut Vec<u8> {
-        self.separate();
+        self.write_separator();
         self.out.push(b'"');
         self.out.extend_from_slice(name.as_bytes());
         self.out.extend_from_slice(b"\":");
@@ -49,15 +49,15 @@ impl<'a> Object<'a> {
     }
 
     /// Starts a field whose name comes from outside and may need escapes.
-    fn foreign(&mut self, name: &str) -> &mut Vec<u8> {
-        self.separate();
-        text(self.out, name);
+    fn escaped_field(&mut self, name: &str) -> &mut Vec<u8> {
+        self.write_separator();
+        write_string(self.out, name);
         self.out.push(b':');
         self.out
     }
 
     #[inline(always)]
-    fn separate(&mut self) {
+    fn write_separator(&mut self) {
         if !self.empty {
             self.out.push(b',');
         }
@@ -87,9 +87,9 @@ impl<'a> Object<'a> {
 }
 
 impl Writer for Object<'_> {
-    fn text(&mut self, (name, _): Field, value: &str) {
+    fn string(&mut self, (name, _): Field, value: &str) {
         if !value.is_empty() {
-            text(self.field(name), value);
+            write_string(self.field(name), value);
         }
     }
 
@@ -101,11 +101,11 @@ impl Writer for Object<'_> {
 
     fn number(&mut self, field: Field, value: u64) {
         if value != 0 {
-            self.count(field, value);
+            self.required_number(field, value);
         }
     }
 
-    fn count(&mut self, (name, _): Field, value: u64) {
+    fn required_number(&mut self, (name, _): Field, value: u64) {
         // Half the work of `write!`, and each publication has two numbers.
         let written = serde_json::to_writer(self.field(name), &value);
         debug_assert!(written.is_ok(), "a Vec refused bytes");
@@ -119,12 +119,12 @@ impl Writer for Object<'_> {
 
     fn payload(&mut self, (name, _): Field, value: &[u8]) {
         if !value.is_empty() {
-            on_one_line(self.field(name), value);
+            write_on_one_line(self.field(name), value);
         }
     }
 
-    fn kept_payload(&mut self, (name, _): Field, value: &[u8]) {
-        text(self.field(name), &String::from_utf8_lossy(value));
+    fn delta_payload(&mut self, (name, _): Field, value: &[u8]) {
+        write_string(self.field(name), &String::from_utf8_lossy(value));
     }
 
     fn message(&mut self, (name, _): Field, write: impl FnOnce(&mut Self)) {
@@ -138,7 +138,7 @@ impl Writer for Object<'_> {
         }
     }
 
-    fn named<'n, T>(
+    fn message_map<'n, T>(
         &mut self,
         field: Field,
         entries: impl ExactSizeIterator<Item = (&'n str, T)>,
@@ -149,13 +149,13 @@ impl Writer for Object<'_> {
         }
         self.message(field, |object| {
             for (name, entry) in entries {
-                object.foreign(name);
+                object.escaped_field(name);
                 object.nest(|object| write(object, entry));
             }
         });
     }
 
-    fn texts<'n>(
+    fn string_map<'n>(
         &mut self,
         field: Field,
         entries: impl ExactSizeIterator<Item = (&'n String, &'n String)>,
@@ -165,20 +165,20 @@ impl Writer for Object<'_> {
         }
         self.message(field, |object| {
             for (name, value) in entries {
-                text(object.foreign(name), value);
+                write_string(object.escaped_field(name), value);
             }
         });
     }
 }
 
-fn text(out: &mut Vec<u8>, value: &str) {
+fn write_string(out: &mut Vec<u8>, value: &str) {
     let written = serde_json::to_writer(out, value);
     debug_assert!(written.is_ok(), "a Vec refused bytes");
 }
 
 /// Writes JSON on one line, because line feeds separate the messages of a frame. In JSON, they stand only
 /// where a space can.
-fn on_one_line(out: &mut Vec<u8>, value: &[u8]) {
+fn write_on_one_line(out: &mut Vec<u8>, value: &[u8]) {
     let start = out.len();
     out.extend_from_slice(value);
     for byte in &mut out[start..] {

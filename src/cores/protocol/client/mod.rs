@@ -1,6 +1,5 @@
 //! Frames of the Centrifuge client protocol v2: commands of clients, and replies and pushes to them. The
 //! gateway reads and writes them. The code here knows no connections and no rules.
-mod answer;
 pub mod command;
 mod decimal;
 mod delta;
@@ -8,15 +7,16 @@ pub mod fields;
 mod filter;
 pub mod frame;
 mod json;
+mod large_reply;
 mod protobuf;
 pub mod reply;
 mod writer;
 
 pub use command::{Command, Method};
-pub use delta::changes;
+pub use delta::compute_delta;
 pub use filter::{Filter, FilterNode};
-pub use frame::{Commands, Unread, binary_commands, commands};
-pub use protobuf::{Emulation, byte_fields, first_message, message_len};
+pub use frame::{Commands, MalformedCommand, json_commands, protobuf_commands};
+pub use protobuf::{EmulationRequest, byte_fields, first_message, message_len};
 pub use reply::{
     ClientReply, ConnectResult, Content, Format, PublicationFields, Push, SubscribeResult,
 };

@@ -10,24 +10,30 @@ use super::writer::{Field, Writer};
 mod commands;
 mod wire;
 
-pub(super) use commands::Messages;
-pub use commands::{Emulation, byte_fields, first_message, message_len};
-use wire::{BYTES, NUMBER};
+pub(super) use commands::ProtobufCommands;
+pub use commands::{EmulationRequest, byte_fields, first_message, message_len};
+use wire::{LENGTH_DELIMITED, VARINT};
 
 /// Appends a message to the others of a frame, behind its length.
 pub(super) fn append(frame: &mut Vec<u8>, write: impl FnOnce(&mut Encoder<'_>)) {
-    behind_length(frame, |frame| write(&mut Encoder(frame)));
+    length_prefixed(frame, |frame| write(&mut Encoder(frame)));
 }
 
-/// Appends the beginning of a reply. `result` is the number of its result, `begun` are the first fields of
+/// Appends the beginning of a reply. `result` is the number of its result, `first_fields` are the first fields of
 /// that, and `rest` is the length of the others, which the caller appends.
-pub(super) fn begin(frame: &mut Vec<u8>, id: u32, result: u32, begun: &[u8], rest: usize) {
-    let mut reply = Vec::with_capacity(32 + begun.len());
+pub(super) fn write_reply_prefix(
+    frame: &mut Vec<u8>,
+    id: u32,
+    result: u32,
+    first_fields: &[u8],
+    suffix_len: usize,
+) {
+    let mut reply = Vec::with_capacity(32 + first_fields.len());
     Encoder(&mut reply).number(("id", 1), u64::from(id));
-    tag(&mut reply, result, BYTES);
-    number(&mut reply, (begun.len() + rest) as u64);
-    reply.extend_from_slice(begun);
-    number(frame, (reply.len() + rest) as u64);
+    write_tag(&mut reply, result, LENGTH_DELIMITED);
+    write_varint(&mut reply, (first_fields.len() + suffix_len) as u64);
+    reply.extend_from_slice(first_fields);
+    write_varint(frame, (reply.len() + suffix_len) as u64);
     frame.extend_from_slice(&reply);
 }
 
@@ -35,21 +41,21 @@ pub(super) fn begin(frame: &mut Vec<u8>, id: u32, result: u32, begun: &[u8], res
 pub(super) struct Encoder<'a>(pub(super) &'a mut Vec<u8>);
 
 impl Encoder<'_> {
-    fn bytes(&mut self, (_, number): Field, write: impl FnOnce(&mut Vec<u8>)) {
-        tag(self.0, number, BYTES);
-        behind_length(self.0, write);
+    fn length_delimited(&mut self, (_, number): Field, write: impl FnOnce(&mut Vec<u8>)) {
+        write_tag(self.0, number, LENGTH_DELIMITED);
+        length_prefixed(self.0, write);
     }
 }
 
 impl Writer for Encoder<'_> {
-    fn text(&mut self, field: Field, value: &str) {
+    fn string(&mut self, field: Field, value: &str) {
         if !value.is_empty() {
-            self.bytes(field, |out| out.extend_from_slice(value.as_bytes()));
+            self.length_delimited(field, |out| out.extend_from_slice(value.as_bytes()));
         }
     }
 
     fn display(&mut self, field: Field, value: impl Display) {
-        self.bytes(field, |out| {
+        self.length_delimited(field, |out| {
             // Writing to a Vec can't fail.
             let written = write!(out, "{value}");
             debug_assert!(written.is_ok(), "a Vec refused bytes");
@@ -58,12 +64,12 @@ impl Writer for Encoder<'_> {
 
     fn number(&mut self, field: Field, value: u64) {
         if value != 0 {
-            tag(self.0, field.1, NUMBER);
-            number(self.0, value);
+            write_tag(self.0, field.1, VARINT);
+            write_varint(self.0, value);
         }
     }
 
-    fn count(&mut self, field: Field, value: u64) {
+    fn required_number(&mut self, field: Field, value: u64) {
         self.number(field, value);
     }
 
@@ -73,16 +79,16 @@ impl Writer for Encoder<'_> {
 
     fn payload(&mut self, field: Field, value: &[u8]) {
         if !value.is_empty() {
-            self.bytes(field, |out| payload::write_published(out, value));
+            self.length_delimited(field, |out| payload::write_original(out, value));
         }
     }
 
-    fn kept_payload(&mut self, field: Field, value: &[u8]) {
+    fn delta_payload(&mut self, field: Field, value: &[u8]) {
         self.payload(field, value);
     }
 
     fn message(&mut self, field: Field, write: impl FnOnce(&mut Self)) {
-        tag(self.0, field.1, BYTES);
+        write_tag(self.0, field.1, LENGTH_DELIMITED);
         let start = self.0.len();
         write(self);
         insert_length(self.0, start);
@@ -94,7 +100,7 @@ impl Writer for Encoder<'_> {
         }
     }
 
-    fn named<'n, T>(
+    fn message_map<'n, T>(
         &mut self,
         field: Field,
         entries: impl ExactSizeIterator<Item = (&'n str, T)>,
@@ -102,32 +108,32 @@ impl Writer for Encoder<'_> {
     ) {
         for (name, entry) in entries {
             self.message(field, |pair| {
-                pair.text(("key", 1), name);
+                pair.string(("key", 1), name);
                 pair.message(("value", 2), |message| write(message, entry));
             });
         }
     }
 
-    fn texts<'n>(
+    fn string_map<'n>(
         &mut self,
         field: Field,
         entries: impl ExactSizeIterator<Item = (&'n String, &'n String)>,
     ) {
         for (name, value) in entries {
             self.message(field, |pair| {
-                pair.text(("key", 1), name);
-                pair.text(("value", 2), value);
+                pair.string(("key", 1), name);
+                pair.string(("value", 2), value);
             });
         }
     }
 }
 
-fn tag(out: &mut Vec<u8>, field: u32, kind: u8) {
-    number(out, u64::from(field) << 3 | u64::from(kind));
+fn write_tag(out: &mut Vec<u8>, field: u32, wire_type: u8) {
+    write_varint(out, u64::from(field) << 3 | u64::from(wire_type));
 }
 
 /// Writes a number in groups of seven bits, the lowest first. All groups but the last have the highest bit set.
-fn number(out: &mut Vec<u8>, mut value: u64) {
+fn write_varint(out: &mut Vec<u8>, mut value: u64) {
     while value > 0x7f {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -135,7 +141,7 @@ fn number(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-fn behind_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+fn length_prefixed(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     write(out);
     insert_length(out, start);
@@ -145,9 +151,9 @@ fn behind_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 /// so no room can be left for it beforehand.
 fn insert_length(out: &mut Vec<u8>, start: usize) {
     let end = out.len();
-    number(out, (end - start) as u64);
-    let taken = out.len() - end;
-    out[start..].rotate_right(taken);
+    write_varint(out, (end - start) as u64);
+    let prefix_len = out.len() - end;
+    out[start..].rotate_right(prefix_len);
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Replies to commands, and pushes, with their encoding.
 use std::borrow::Cow;
 
-use crate::protocol::codes::{ErrorCode, Unsubscribe};
+use crate::protocol::codes::{ErrorCode, UnsubscribeCode};
 use crate::protocol::ids::{ClientId, Position, StreamEpoch};
 use crate::protocol::message::{ClientInfo, Message, Publication};
 
-use super::delta::changes;
+use super::delta::compute_delta;
 use super::writer::{Writer, client_info};
 use super::{json, protobuf};
 
@@ -31,7 +31,7 @@ impl Format {
     /// Appends a reply to the messages of a frame.
     pub fn reply(self, frame: &mut Vec<u8>, id: u32, reply: &ClientReply<'_>) {
         if let ClientReply::Subscribe(result) = reply {
-            frame.reserve(Publication::room_for(result.publications));
+            frame.reserve(Publication::reply_capacity(result.publications));
         }
         match self {
             Self::Json => json::append(frame, |message| reply.write(id, message)),
@@ -48,8 +48,8 @@ impl Format {
     }
 }
 
-/// The answer to a command. Presence and history have functions of their own: [`Format::begin_presence`],
-/// [`Format::begin_history`].
+/// The answer to a command. Presence and history have functions of their own: [`Format::write_presence_prefix`],
+/// [`Format::write_history_prefix`].
 #[derive(Debug)]
 pub enum ClientReply<'a> {
     /// The command failed.
@@ -59,10 +59,10 @@ pub enum ClientReply<'a> {
         /// The kind of error.
         code: ErrorCode,
         /// The explanation; empty if the code is enough.
-        why: &'a str,
+        reason: &'a str,
     },
     /// The command failed with an error that a backend has chosen.
-    Chosen {
+    BackendError {
         /// Its number.
         code: u32,
         /// Its text.
@@ -178,7 +178,7 @@ pub enum Push<'a> {
         /// The channel.
         channel: &'a str,
         /// The reason, which tells the SDK whether to subscribe again.
-        why: Unsubscribe,
+        reason: UnsubscribeCode,
     },
     /// A client that gets no replies may not subscribe to a channel that it has named. It reads this as the end
     /// of the subscription.
@@ -188,7 +188,7 @@ pub enum Push<'a> {
         /// The error that others would get.
         code: ErrorCode,
         /// The details; empty if the code is enough.
-        why: &'a str,
+        reason: &'a str,
     },
     /// A server-side subscription, or its new position.
     Subscribe {
@@ -224,11 +224,11 @@ pub struct PublicationFields<'a> {
 pub enum Content<'a> {
     /// The payload.
     #[default]
-    Plain,
+    Full,
     /// The payload, which the client keeps until the next one comes.
-    Kept,
+    DeltaBase,
     /// The changes to the payload that the client has kept.
-    Changed(&'a [u8]),
+    Delta(&'a [u8]),
 }
 
 impl<'a> From<&'a Publication> for PublicationFields<'a> {
@@ -237,197 +237,207 @@ impl<'a> From<&'a Publication> for PublicationFields<'a> {
             message: &publication.message,
             offset: publication.offset,
             epoch: None,
-            content: Content::Plain,
+            content: Content::Full,
         }
     }
 }
 
 impl ClientReply<'_> {
-    fn write<W: Writer>(&self, id: u32, to: &mut W) {
-        to.number(("id", 1), u64::from(id));
+    fn write<W: Writer>(&self, id: u32, writer: &mut W) {
+        writer.number(("id", 1), u64::from(id));
         match self {
-            Self::Error(code) => write_error(to, *code, ""),
-            Self::Refused { code, why } => write_error(to, *code, why),
-            Self::Chosen { code, message, temporary } => {
-                write_error_fields(to, *code, message, *temporary);
+            Self::Error(code) => write_error(writer, *code, ""),
+            Self::Refused { code, reason } => write_error(writer, *code, reason),
+            Self::BackendError { code, message, temporary } => {
+                write_error_fields(writer, *code, message, *temporary);
             }
-            Self::Connect(result) => to.message(("connect", 5), |to| result.write(to)),
-            Self::Subscribe(result) => to.message(("subscribe", 6), |to| result.write(to)),
-            Self::Unsubscribe => to.message(("unsubscribe", 7), |_| {}),
-            Self::Publish => to.message(("publish", 8), |_| {}),
-            Self::PresenceStats { clients, users } => to.message(("presence_stats", 10), |to| {
-                to.count(("num_clients", 1), *clients);
-                to.count(("num_users", 2), *users);
-            }),
-            Self::Ping => to.message(("ping", 12), |_| {}),
-            Self::Rpc(data) => to.message(("rpc", 13), |to| to.payload(("data", 1), data)),
-            Self::Refresh { client, version, ttl } => to.message(("refresh", 14), |to| {
-                to.display(("client", 1), client);
-                to.text(("version", 2), version);
-                write_ttl(to, *ttl, [3, 4]);
+            Self::Connect(result) => writer.message(("connect", 5), |writer| result.write(writer)),
+            Self::Subscribe(result) => {
+                writer.message(("subscribe", 6), |writer| result.write(writer))
+            }
+            Self::Unsubscribe => writer.message(("unsubscribe", 7), |_| {}),
+            Self::Publish => writer.message(("publish", 8), |_| {}),
+            Self::PresenceStats { clients, users } => {
+                writer.message(("presence_stats", 10), |writer| {
+                    writer.required_number(("num_clients", 1), *clients);
+                    writer.required_number(("num_users", 2), *users);
+                })
+            }
+            Self::Ping => writer.message(("ping", 12), |_| {}),
+            Self::Rpc(data) => {
+                writer.message(("rpc", 13), |writer| writer.payload(("data", 1), data))
+            }
+            Self::Refresh { client, version, ttl } => writer.message(("refresh", 14), |writer| {
+                writer.display(("client", 1), client);
+                writer.string(("version", 2), version);
+                write_ttl(writer, *ttl, [3, 4]);
             }),
             Self::SubRefresh { ttl } => {
-                to.message(("sub_refresh", 15), |to| write_ttl(to, *ttl, [1, 2]));
+                writer.message(("sub_refresh", 15), |writer| write_ttl(writer, *ttl, [1, 2]));
             }
         }
     }
 }
 
 /// The message of an error, with `why` unless that is empty.
-fn explained(code: ErrorCode, why: &str) -> Cow<'static, str> {
-    match why {
+fn error_message(code: ErrorCode, reason: &str) -> Cow<'static, str> {
+    match reason {
         "" => code.message().into(),
-        why => format!("{}: {why}", code.message()).into(),
+        reason => format!("{}: {reason}", code.message()).into(),
     }
 }
 
-fn write_error<W: Writer>(to: &mut W, code: ErrorCode, why: &str) {
-    write_error_fields(to, code.code(), &explained(code, why), code.temporary());
+fn write_error<W: Writer>(writer: &mut W, code: ErrorCode, reason: &str) {
+    write_error_fields(writer, code.code(), &error_message(code, reason), code.is_temporary());
 }
 
-fn write_error_fields<W: Writer>(to: &mut W, code: u32, message: &str, temporary: bool) {
-    to.message(("error", 2), |to| {
-        to.number(("code", 1), u64::from(code));
+fn write_error_fields<W: Writer>(writer: &mut W, code: u32, message: &str, temporary: bool) {
+    writer.message(("error", 2), |writer| {
+        writer.number(("code", 1), u64::from(code));
         // Applications read it, so JSON has it even if a backend gave none.
         match message {
-            "" => to.display(("message", 2), ""),
-            message => to.text(("message", 2), message),
+            "" => writer.display(("message", 2), ""),
+            message => writer.string(("message", 2), message),
         }
-        to.flag(("temporary", 3), temporary);
+        writer.flag(("temporary", 3), temporary);
     });
 }
 
 impl ConnectResult<'_> {
-    fn write<W: Writer>(&self, to: &mut W) {
-        to.display(("client", 1), self.client);
-        to.text(("version", 2), self.version);
-        write_ttl(to, self.ttl, [3, 4]);
-        to.payload(("data", 5), self.data);
+    fn write<W: Writer>(&self, writer: &mut W) {
+        writer.display(("client", 1), self.client);
+        writer.string(("version", 2), self.version);
+        write_ttl(writer, self.ttl, [3, 4]);
+        writer.payload(("data", 5), self.data);
         let subs = self.subs.iter().map(|(channel, result)| (*channel, result));
-        to.named(("subs", 6), subs, |to, result| result.write(to));
-        to.number(("ping", 7), self.ping);
-        to.flag(("pong", 8), self.pong);
-        to.display(("session", 9), self.session);
-        to.text(("node", 10), self.node);
-        to.number(("time", 11), self.time_ms);
+        writer.message_map(("subs", 6), subs, |writer, result| result.write(writer));
+        writer.number(("ping", 7), self.ping);
+        writer.flag(("pong", 8), self.pong);
+        writer.display(("session", 9), self.session);
+        writer.string(("node", 10), self.node);
+        writer.number(("time", 11), self.time_ms);
     }
 }
 
 impl SubscribeResult<'_> {
-    fn write<W: Writer>(&self, to: &mut W) {
-        write_position(to, self.position, [3, 10, 6, 9]);
+    fn write<W: Writer>(&self, writer: &mut W) {
+        write_position(writer, self.position, [3, 10, 6, 9]);
         match self.delta {
-            true => write_changes(to, 7, self.publications),
-            false => write_publications(to, 7, self.publications),
+            true => write_deltas(writer, 7, self.publications),
+            false => write_publications(writer, 7, self.publications),
         }
-        to.flag(("recovered", 8), self.recovered);
-        to.flag(("was_recovering", 12), self.was_recovering);
-        to.flag(("delta", 13), self.delta);
-        to.payload(("data", 11), self.data);
-        write_ttl(to, self.ttl, [1, 2]);
+        writer.flag(("recovered", 8), self.recovered);
+        writer.flag(("was_recovering", 12), self.was_recovering);
+        writer.flag(("delta", 13), self.delta);
+        writer.payload(("data", 11), self.data);
+        write_ttl(writer, self.ttl, [1, 2]);
     }
 }
 
 /// Writes a position that the client can continue from. Its fields have other numbers in a push than in a
 /// reply.
-fn write_position<W: Writer>(to: &mut W, position: Option<Position>, numbers: [u32; 4]) {
+fn write_position<W: Writer>(writer: &mut W, position: Option<Position>, numbers: [u32; 4]) {
     let Some(position) = position else { return };
     let [recoverable, positioned, epoch, offset] = numbers;
-    to.flag(("recoverable", recoverable), true);
-    to.flag(("positioned", positioned), true);
-    to.display(("epoch", epoch), position.epoch);
-    to.number(("offset", offset), position.offset);
+    writer.flag(("recoverable", recoverable), true);
+    writer.flag(("positioned", positioned), true);
+    writer.display(("epoch", epoch), position.epoch);
+    writer.number(("offset", offset), position.offset);
 }
 
 impl Push<'_> {
-    fn write<W: Writer>(&self, to: &mut W) {
-        to.message(("push", 4), |to| match self {
+    fn write<W: Writer>(&self, writer: &mut W) {
+        writer.message(("push", 4), |writer| match self {
             Self::Publication { channel, publication } => {
-                to.text(("channel", 2), channel);
-                to.message(("pub", 4), |to| publication.write(to));
+                writer.string(("channel", 2), channel);
+                writer.message(("pub", 4), |writer| publication.write(writer));
             }
             Self::Join { channel, info } => {
-                to.text(("channel", 2), channel);
-                to.message(("join", 5), |to| write_info(to, 1, info));
+                writer.string(("channel", 2), channel);
+                writer.message(("join", 5), |writer| write_info(writer, 1, info));
             }
             Self::Leave { channel, info } => {
-                to.text(("channel", 2), channel);
-                to.message(("leave", 6), |to| write_info(to, 1, info));
+                writer.string(("channel", 2), channel);
+                writer.message(("leave", 6), |writer| write_info(writer, 1, info));
             }
-            Self::Unsubscribe { channel, why } => {
-                to.text(("channel", 2), channel);
-                to.message(("unsubscribe", 7), |to| {
-                    to.number(("code", 2), u64::from(why.code()));
-                    to.text(("reason", 3), why.reason());
+            Self::Unsubscribe { channel, reason } => {
+                writer.string(("channel", 2), channel);
+                writer.message(("unsubscribe", 7), |writer| {
+                    writer.number(("code", 2), u64::from(reason.code()));
+                    writer.string(("reason", 3), reason.reason());
                 });
             }
-            Self::Refused { channel, code, why } => {
-                to.text(("channel", 2), channel);
-                to.message(("unsubscribe", 7), |to| {
-                    to.number(("code", 2), u64::from(Unsubscribe::Server.code()));
-                    to.text(("reason", 3), &explained(*code, why));
+            Self::Refused { channel, code, reason } => {
+                writer.string(("channel", 2), channel);
+                writer.message(("unsubscribe", 7), |writer| {
+                    writer.number(("code", 2), u64::from(UnsubscribeCode::Server.code()));
+                    writer.string(("reason", 3), &error_message(*code, reason));
                 });
             }
             Self::Subscribe { channel, result } => {
-                to.text(("channel", 2), channel);
-                to.message(("subscribe", 9), |to| {
-                    write_position(to, result.position, [1, 6, 4, 5]);
-                    to.payload(("data", 7), result.data);
+                writer.string(("channel", 2), channel);
+                writer.message(("subscribe", 9), |writer| {
+                    write_position(writer, result.position, [1, 6, 4, 5]);
+                    writer.payload(("data", 7), result.data);
                 });
             }
-            Self::Disconnect { code, reason } => to.message(("disconnect", 11), |to| {
-                to.number(("code", 1), u64::from(*code));
-                to.text(("reason", 2), reason);
+            Self::Disconnect { code, reason } => writer.message(("disconnect", 11), |writer| {
+                writer.number(("code", 1), u64::from(*code));
+                writer.string(("reason", 2), reason);
             }),
         });
     }
 }
 
-fn write_info<W: Writer>(to: &mut W, number: u32, info: &ClientInfo) {
-    to.message(("info", number), |to| client_info(to, info));
+fn write_info<W: Writer>(writer: &mut W, number: u32, info: &ClientInfo) {
+    writer.message(("info", number), |writer| client_info(writer, info));
 }
 
 impl PublicationFields<'_> {
-    pub(super) fn write<W: Writer>(&self, to: &mut W) {
+    pub(super) fn write<W: Writer>(&self, writer: &mut W) {
         match self.content {
-            Content::Plain => to.payload(("data", 4), &self.message.data),
-            Content::Kept => to.kept_payload(("data", 4), &self.message.data),
-            Content::Changed(changes) => to.kept_payload(("data", 4), changes),
+            Content::Full => writer.payload(("data", 4), &self.message.data),
+            Content::DeltaBase => writer.delta_payload(("data", 4), &self.message.data),
+            Content::Delta(delta) => writer.delta_payload(("data", 4), delta),
         }
         if let Some(info) = &self.message.info {
-            write_info(to, 5, info);
+            write_info(writer, 5, info);
         }
-        to.number(("offset", 6), self.offset);
-        to.texts(("tags", 7), self.message.tags.iter());
-        to.flag(("delta", 8), matches!(self.content, Content::Changed(_)));
-        to.number(("time", 9), self.message.time_ms);
+        writer.number(("offset", 6), self.offset);
+        writer.string_map(("tags", 7), self.message.tags.iter());
+        writer.flag(("delta", 8), matches!(self.content, Content::Delta(_)));
+        writer.number(("time", 9), self.message.time_ms);
         if let Some(epoch) = self.epoch {
-            to.display(("epoch", 14), epoch);
+            writer.display(("epoch", 14), epoch);
         }
     }
 }
 
-pub(super) fn write_publications<W: Writer>(to: &mut W, number: u32, publications: &[Publication]) {
-    to.messages(("publications", number), publications, |to, publication| {
-        PublicationFields::from(publication).write(to);
+pub(super) fn write_publications<W: Writer>(
+    writer: &mut W,
+    number: u32,
+    publications: &[Publication],
+) {
+    writer.messages(("publications", number), publications, |writer, publication| {
+        PublicationFields::from(publication).write(writer);
     });
 }
 
 /// Writes the first publication whole, and of each other one what changed.
-fn write_changes<W: Writer>(to: &mut W, number: u32, publications: &[Publication]) {
-    let changed = publications.windows(2).map(|two| {
-        let [old, new] = [&two[0], &two[1]].map(|publication| &publication.message.data);
-        changes(old, new)
+fn write_deltas<W: Writer>(writer: &mut W, number: u32, publications: &[Publication]) {
+    let deltas = publications.windows(2).map(|pair| {
+        let [old, new] = [&pair[0], &pair[1]].map(|publication| &publication.message.data);
+        compute_delta(old, new)
     });
-    let changed: Vec<_> = std::iter::once(None).chain(changed).zip(publications).collect();
-    to.messages(("publications", number), &changed, |to, (changes, publication)| {
-        let content = changes.as_deref().map_or(Content::Kept, Content::Changed);
-        PublicationFields { content, ..PublicationFields::from(*publication) }.write(to);
+    let deltas: Vec<_> = std::iter::once(None).chain(deltas).zip(publications).collect();
+    writer.messages(("publications", number), &deltas, |writer, (delta, publication)| {
+        let content = delta.as_deref().map_or(Content::DeltaBase, Content::Delta);
+        PublicationFields { content, ..PublicationFields::from(*publication) }.write(writer);
     });
 }
 
 /// `numbers` are those of both fields, which differ between messages.
-fn write_ttl<W: Writer>(to: &mut W, ttl: Option<u64>, numbers: [u32; 2]) {
-    to.flag(("expires", numbers[0]), ttl.is_some());
-    to.number(("ttl", numbers[1]), ttl.unwrap_or(0));
+fn write_ttl<W: Writer>(writer: &mut W, ttl: Option<u64>, numbers: [u32; 2]) {
+    writer.flag(("expires", numbers[0]), ttl.is_some());
+    writer.number(("ttl", numbers[1]), ttl.unwrap_or(0));
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::protocol::codes::{ErrorCode, Unsubscribe};
+use crate::protocol::codes::{ErrorCode, UnsubscribeCode};
 use crate::protocol::ids::{ClientId, Epoch, Incarnation, Position, StreamEpoch};
 use crate::protocol::message::{ClientInfo, Message, Publication};
 
@@ -33,19 +33,19 @@ fn push(push: &Push<'_>) -> Value {
 }
 
 #[test]
-fn a_frame_holds_many_commands() {
+fn a_frame_can_contain_many_commands() {
     let frame = "{\"id\":1,\"publish\":{\"channel\":\"a\",\"data\":{\"x\": 1}}}\n{} {\"id\":2,\"ping\":{}}{\"send\":{\"data\":1}}\n";
     let methods: Vec<_> =
-        commands(frame).map(|c| c.expect("valid")).map(|c| (c.id, c.method())).collect();
+        json_commands(frame).map(|c| c.expect("valid")).map(|c| (c.id, c.method())).collect();
     match &methods[..] {
         [
             (1, Method::Publish(publish)),
-            (0, Method::Nothing),
+            (0, Method::Empty),
             (2, Method::Ping),
             (0, Method::Send(_)),
         ] => {
             assert_eq!(publish.channel, "a");
-            let data = publish.data.expect("a payload").carried();
+            let data = publish.data.expect("a payload").to_internal();
             assert_eq!(data.expect("within the limits"), "{\"x\": 1}");
         }
         other => panic!("read as {other:?}"),
@@ -53,7 +53,7 @@ fn a_frame_holds_many_commands() {
 }
 
 #[test]
-fn a_command_that_cannot_be_read_is_named_and_the_next_one_read() {
+fn a_malformed_command_is_reported_by_id_and_the_next_one_is_parsed() {
     for (broken, id) in [
         ("{", 0),
         ("[\"x\"]", 0),
@@ -67,7 +67,8 @@ fn a_command_that_cannot_be_read_is_named_and_the_next_one_read() {
         ("{\"id\":5,\"publish\":{\"data\":\n\n[NaN]}}", 5),
     ] {
         let frame = format!("{{\"id\":1}}\n{broken}\n{{\"id\":2}}\n\n{{\"id\":3}}\n");
-        let ids: Vec<_> = commands(&frame).map(|c| c.map(|c| c.id).map_err(|c| c.id)).collect();
+        let ids: Vec<_> =
+            json_commands(&frame).map(|c| c.map(|c| c.id).map_err(|c| c.id)).collect();
         assert_eq!(ids, [Ok(1), Err(id), Ok(2), Ok(3)], "{broken:?}");
     }
 }
@@ -75,15 +76,15 @@ fn a_command_that_cannot_be_read_is_named_and_the_next_one_read() {
 proptest::proptest! {
     #[test]
     fn every_frame_is_read_to_its_end(parts in proptest::collection::vec(0..14_usize, 0..40)) {
-        let signs =
+        let fragments =
             ["{", "}", "[", "]", "\"", "\\", "\n", ":", ",", " ", "\"id\":7", "NaN", "é", "{\"id\":1}"];
-        let frame: String = parts.iter().map(|part| signs[*part]).collect();
-        let mut commands = commands(&frame);
+        let frame: String = parts.iter().map(|part| fragments[*part]).collect();
+        let mut commands = json_commands(&frame);
         let mut last = 0;
         while let Some(command) = commands.next() {
-            let at = commands.byte_offset();
-            proptest::prop_assert!(at > last, "{command:?} took nothing of {frame:?}");
-            last = at;
+            let index = commands.byte_offset();
+            proptest::prop_assert!(index > last, "{command:?} took nothing of {frame:?}");
+            last = index;
         }
         proptest::prop_assert!(frame[commands.byte_offset()..].trim().is_empty());
     }
@@ -93,7 +94,7 @@ proptest::proptest! {
 fn connect_carries_positions_and_unknown_fields_are_skipped() {
     let frame = r##"{"id":1,"connect":{"token":"t\u0041","name":"js","headers":{"a":"b"},"flag":3,
         "subs":{"#a":{"recover":true,"epoch":"e","offset":7}}}}"##;
-    let command = commands(frame).next().expect("one").expect("valid");
+    let command = json_commands(frame).next().expect("one").expect("valid");
     let Method::Connect(connect) = command.method() else { panic!("not a connect") };
     assert_eq!((connect.token.as_ref(), connect.name.as_ref()), ("tA", "js"));
     let sub = &connect.subs["#a"];
@@ -102,7 +103,7 @@ fn connect_carries_positions_and_unknown_fields_are_skipped() {
 }
 
 #[test]
-fn replies_leave_out_what_is_empty() {
+fn replies_omit_empty_fields() {
     assert_eq!(
         reply(4, &ClientReply::Error(ErrorCode::PermissionDenied)),
         json!({"id":4,"error":{"code":103,"message":"permission denied"}})
@@ -111,13 +112,14 @@ fn replies_leave_out_what_is_empty() {
         reply(5, &ClientReply::Error(ErrorCode::Internal)),
         json!({"id":5,"error":{"code":100,"message":"internal server error","temporary":true}})
     );
-    let chosen = ClientReply::Chosen { code: 403, message: "no \"way\"", temporary: true };
+    let backend_error =
+        ClientReply::BackendError { code: 403, message: "no \"way\"", temporary: true };
     assert_eq!(
-        reply(5, &chosen),
+        reply(5, &backend_error),
         json!({"id":5,"error":{"code":403,"message":"no \"way\"","temporary":true}})
     );
-    let chosen = ClientReply::Chosen { code: 403, message: "", temporary: false };
-    assert_eq!(reply(5, &chosen), json!({"id":5,"error":{"code":403,"message":""}}));
+    let backend_error = ClientReply::BackendError { code: 403, message: "", temporary: false };
+    assert_eq!(reply(5, &backend_error), json!({"id":5,"error":{"code":403,"message":""}}));
     assert_eq!(
         reply(6, &ClientReply::Subscribe(SubscribeResult::default())),
         json!({"id":6,"subscribe":{}})
@@ -176,7 +178,7 @@ fn connect_reply() {
 }
 
 #[test]
-fn publications_carry_their_payload_as_it_came_but_on_one_line() {
+fn publications_carry_their_payload_verbatim_but_on_one_line() {
     let info = ClientInfo {
         user: "u\"1".into(),
         client: ClientId(1),
@@ -193,7 +195,7 @@ fn publications_carry_their_payload_as_it_came_but_on_one_line() {
         message: &message,
         offset: 8,
         epoch: Some(position(0).epoch),
-        content: Content::Plain,
+        content: Content::Full,
     };
     assert_eq!(
         push(&Push::Publication { channel: "c", publication: fields }),
@@ -206,7 +208,7 @@ fn publications_carry_their_payload_as_it_came_but_on_one_line() {
 #[test]
 fn other_pushes() {
     assert_eq!(
-        push(&Push::Unsubscribe { channel: "c", why: Unsubscribe::InsufficientState }),
+        push(&Push::Unsubscribe { channel: "c", reason: UnsubscribeCode::InsufficientState }),
         json!({"push":{"channel":"c","unsubscribe":{"code":2500,"reason":"insufficient state"}}})
     );
     let info = ClientInfo {
@@ -231,7 +233,7 @@ fn messages_of_a_frame_are_joined_by_line_feeds() {
 }
 
 #[test]
-fn long_answers_end_alike_for_all() {
+fn large_replies_share_their_suffix() {
     let info = ClientInfo {
         user: "u".into(),
         client: ClientId(1),
@@ -240,13 +242,13 @@ fn long_answers_end_alike_for_all() {
     };
     let publication =
         Publication { epoch: position(0).epoch, offset: 7, message: message("{\"x\":1}") };
-    let presence = Format::Json.end_presence(&[info]);
-    let history = Format::Json.end_history(&[publication]);
+    let presence = Format::Json.presence_suffix(&[info]);
+    let history = Format::Json.history_suffix(&[publication]);
     let mut frame = Vec::new();
     for id in [4, 5] {
-        Format::Json.begin_presence(&mut frame, id, presence.len());
+        Format::Json.write_presence_prefix(&mut frame, id, presence.len());
         frame.extend_from_slice(&presence);
-        Format::Json.begin_history(&mut frame, id, position(9), history.len());
+        Format::Json.write_history_prefix(&mut frame, id, position(9), history.len());
         frame.extend_from_slice(&history);
     }
     let messages: Vec<Value> = frame

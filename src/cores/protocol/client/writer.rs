@@ -9,7 +9,7 @@ pub(super) type Field = (&'static str, u32);
 
 /// A message being written.
 pub(super) trait Writer {
-    fn text(&mut self, field: Field, value: &str);
+    fn string(&mut self, field: Field, value: &str);
 
     /// A text without characters that need escapes, such as an id. It is written even if it is empty.
     fn display(&mut self, field: Field, value: impl Display);
@@ -17,7 +17,7 @@ pub(super) trait Writer {
     fn number(&mut self, field: Field, value: u64);
 
     /// A number that JavaScript applications read as it comes, so that it is written even if it is 0.
-    fn count(&mut self, field: Field, value: u64);
+    fn required_number(&mut self, field: Field, value: u64);
 
     fn flag(&mut self, field: Field, value: bool);
 
@@ -25,7 +25,7 @@ pub(super) trait Writer {
     fn payload(&mut self, field: Field, value: &[u8]);
 
     /// A payload, or what changed in it, for clients that keep it: as a text, where payloads aren't bytes.
-    fn kept_payload(&mut self, field: Field, value: &[u8]);
+    fn delta_payload(&mut self, field: Field, value: &[u8]);
 
     /// A message inside this one. It is written even if it has no fields.
     fn message(&mut self, field: Field, write: impl FnOnce(&mut Self));
@@ -33,7 +33,7 @@ pub(super) trait Writer {
     fn messages<T>(&mut self, field: Field, items: &[T], write: impl Fn(&mut Self, &T));
 
     /// Messages by names that come from outside.
-    fn named<'n, T>(
+    fn message_map<'n, T>(
         &mut self,
         field: Field,
         entries: impl ExactSizeIterator<Item = (&'n str, T)>,
@@ -41,7 +41,7 @@ pub(super) trait Writer {
     );
 
     /// Texts by names that come from outside.
-    fn texts<'n>(
+    fn string_map<'n>(
         &mut self,
         field: Field,
         entries: impl ExactSizeIterator<Item = (&'n String, &'n String)>,
@@ -49,9 +49,9 @@ pub(super) trait Writer {
 }
 
 /// The fields of a client in presence, join, leave and publications.
-pub(super) fn client_info(to: &mut impl Writer, info: &ClientInfo) {
-    to.text(("user", 1), &info.user);
-    to.display(("client", 2), info.client);
-    to.payload(("conn_info", 3), &info.conn_info);
-    to.payload(("chan_info", 4), &info.chan_info);
+pub(super) fn client_info(writer: &mut impl Writer, info: &ClientInfo) {
+    writer.string(("user", 1), &info.user);
+    writer.display(("client", 2), info.client);
+    writer.payload(("conn_info", 3), &info.conn_info);
+    writer.payload(("chan_info", 4), &info.chan_info);
 }

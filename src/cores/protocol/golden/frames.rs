@@ -8,25 +8,29 @@ pub(super) fn requests() -> Vec<PeerFrame> {
         PeerFrame::Operation(Operation {
             slot,
             epoch,
-            lowest: 69_999,
+            lowest_pending: 69_999,
             number: 70_000,
             channel,
             options,
             body,
         })
     };
-    let publish = |key| operation(channel(), Body::Publish { message: message(), key });
-    let remove = operation(channel(), Body::RemoveHistory);
-    let show = operation(channel(), Body::Show { message: message(), key: "key-1".into() });
+    let publish = |key| operation(channel(), OperationBody::Publish { message: message(), key });
+    let remove = operation(channel(), OperationBody::RemoveHistory);
+    let show = operation(
+        channel(),
+        OperationBody::PublishTransient { message: message(), key: "key-1".into() },
+    );
     let mut frames = vec![publish(None), publish(Some("key-1".into())), remove, show];
     let user_changes = user_changes().into_iter();
-    frames.extend(user_changes.map(|change| operation(inbox(), Body::User(change))));
+    frames.extend(user_changes.map(|change| operation(inbox(), OperationBody::User(change))));
     frames.extend(values::bodies().into_iter().map(|body| operation(channel(), body)));
     frames.extend([queries(), values::queries()].concat().into_iter().map(|query| {
-        PeerFrame::Ask { number: 5, slot, epoch, channel: channel(), options, query }
+        PeerFrame::Query { number: 5, slot, epoch, channel: channel(), options, query }
     }));
-    let answers = [answers(), values::answers()].concat();
-    frames.extend(answers.into_iter().map(|answer| PeerFrame::Answer { number: 5, answer }));
+    let responses = [responses(), values::responses()].concat();
+    frames
+        .extend(responses.into_iter().map(|response| PeerFrame::Response { number: 5, response }));
     let result = |outcome| PeerFrame::Result { slot, number: 70_000, outcome };
     frames.extend([outcomes(), values::outcomes()].concat().into_iter().map(result));
     let interest = SlotInterest {
@@ -34,13 +38,13 @@ pub(super) fn requests() -> Vec<PeerFrame> {
         channels: vec![ChannelInterest {
             channel: channel(),
             options,
-            position: Some(AT),
+            position: Some(POSITION),
             present: vec![info()],
         }],
     };
-    let span = Span {
-        after: Some(Mark { channel: channel(), client: Some(CLIENT) }),
-        up_to: Some(Mark { channel: inbox(), client: None }),
+    let span = InterestSpan {
+        after: Some(InterestBound { channel: channel(), client: Some(CLIENT) }),
+        up_to: Some(InterestBound { channel: inbox(), client: None }),
     };
     frames.extend([
         PeerFrame::Fanout { slot, channel: channel(), message: message(), forwarded: false },
@@ -51,20 +55,20 @@ pub(super) fn requests() -> Vec<PeerFrame> {
         PeerFrame::Deliver {
             slot,
             channel: channel(),
-            follows: Some(AT),
+            follows: Some(POSITION),
             publication: publication(),
         },
         PeerFrame::Deliver { slot, channel: channel(), follows: None, publication: publication() },
         PeerFrame::Ephemeral { slot, channel: channel(), message: message() },
-        PeerFrame::Presence { slot, channel: channel(), info: info(), here: true },
+        PeerFrame::Presence { slot, channel: channel(), info: info(), joined: true },
         PeerFrame::UserChanged { slot, channel: inbox() },
-        PeerFrame::Lost { slot, channel: channel() },
-        PeerFrame::Heed { number: 8, user: inbox(), channel: channel() },
-        PeerFrame::Heeded { number: 8 },
-        PeerFrame::DigestAnswer {
+        PeerFrame::StreamLost { slot, channel: channel() },
+        PeerFrame::WaitApplied { number: 8, user: inbox(), channel: channel() },
+        PeerFrame::Applied { number: 8 },
+        PeerFrame::DigestResponse {
             slots: vec![
-                ComparedSlot { slot, equal: true, tops: UNASKED },
-                ComparedSlot { slot, equal: false, tops: 9 },
+                SlotComparison { slot, equal: true, tops: UNSOLICITED },
+                SlotComparison { slot, equal: false, tops: 9 },
             ],
         },
     ]);
@@ -72,39 +76,47 @@ pub(super) fn requests() -> Vec<PeerFrame> {
 }
 
 /// Orders of the server API, and their answers.
-pub(super) fn orders() -> Vec<PeerFrame> {
-    let some = Selection { client: Some(CLIENT), session: Some(CLIENT), except: vec![CLIENT] };
-    let acts = [
-        Act::Count,
-        Act::Describe,
-        Act::Close { code: 3503, reason: "force disconnect".into() },
-        Act::Unsubscribe(channel()),
-        Act::Subscribe(Box::new(Subscription {
+pub(super) fn control_commands() -> Vec<PeerFrame> {
+    let selector =
+        ConnectionSelector { client: Some(CLIENT), session: Some(CLIENT), except: vec![CLIENT] };
+    let actions = [
+        ConnectionAction::Count,
+        ConnectionAction::Describe,
+        ConnectionAction::Close { code: 3503, reason: "force disconnect".into() },
+        ConnectionAction::Unsubscribe(channel()),
+        ConnectionAction::Subscribe(Box::new(Subscription {
             channel: channel(),
-            recover: Recover::From(AT),
+            recover: Recover::From(POSITION),
             info: Bytes::from_static(b"{}"),
             data: Bytes::from_static(b"1"),
             expires: Some(1_700_000_000),
             hidden: false,
             recovery: Some(true),
         })),
-        Act::Refresh(Some(1_700_000_000)),
-        Act::Renew { expires: None, info: Bytes::from_static(b"{}") },
+        ConnectionAction::Refresh(Some(1_700_000_000)),
+        ConnectionAction::Renew { expires: None, info: Bytes::from_static(b"{}") },
     ];
-    let mut orders: Vec<Order> = acts
+    let mut commands: Vec<ControlCommand> = actions
         .into_iter()
-        .map(|act| Order::Connections { user: inbox(), of: some.clone(), act })
+        .map(|action| ControlCommand::Connections {
+            user: inbox(),
+            selector: selector.clone(),
+            action,
+        })
         .collect();
-    orders.extend([Order::Channels { pattern: "chat:*".into() }, Order::Count]);
-    let found = [
-        Found::Connections(vec![Bytes::from_static(b"{}")]),
-        Found::Channels(Some(vec![FoundChannel { channel: channel(), clients: 3 }])),
-        Found::Channels(None),
-        Found::Count { users: 2, subscriptions: 300 },
+    commands.extend([ControlCommand::Channels { pattern: "chat:*".into() }, ControlCommand::Count]);
+    let results = [
+        ControlResult::Connections(vec![Bytes::from_static(b"{}")]),
+        ControlResult::Channels(Some(vec![ChannelSummary { channel: channel(), clients: 3 }])),
+        ControlResult::Channels(None),
+        ControlResult::Count { users: 2, subscriptions: 300 },
     ];
-    let orders =
-        orders.into_iter().map(|order| PeerFrame::Order { number: 14, order: order.into() });
-    orders.chain(found.map(|found| PeerFrame::Ordered { number: 14, found })).collect()
+    let commands = commands
+        .into_iter()
+        .map(|command| PeerFrame::ControlCommand { number: 14, command: command.into() });
+    commands
+        .chain(results.map(|results| PeerFrame::ControlResult { number: 14, result: results }))
+        .collect()
 }
 
 /// Frames between owners, followers and claimants.
@@ -112,7 +124,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
     let slot = SLOT;
     let range = RangeTerm { slots: SlotRange { first: Slot(3), last: slot }, term: 7 };
     let (term, digest) = (SlotTerm { slot, term: 7 }, SlotDigest { slot, digest: 99 });
-    let top = StreamTop { channel: channel(), position: AT };
+    let top = StreamTop { channel: channel(), position: POSITION };
     let tail = SlotTail {
         slot,
         term: 7,
@@ -120,24 +132,28 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         after: 8,
         changes: changes().into_iter().map(Arc::new).collect(),
         committed: 8,
-        enough: true,
+        commit_on_receipt: true,
     };
     let removed = Change::Remove { channel: channel(), removal: removal(), operation: OPERATION };
     let tail_2 = SlotTail { changes: vec![removed.into()], ..tail.clone() };
-    let told = Change::Told { subject: inbox(), past: vec![past()] };
-    let tail_3 = SlotTail { changes: vec![told.into()], ..tail.clone() };
+    let delivered = Change::EventsDelivered { subject: inbox(), watermarks: vec![watermark()] };
+    let tail_3 = SlotTail { changes: vec![delivered.into()], ..tail.clone() };
     let tail_4 = SlotTail { changes: changes_with_events(), ..tail.clone() };
-    let key =
-        Change::Key { channel: channel(), key: "key-1".into(), operation: OPERATION, range: None };
+    let key = Change::IdempotencyKey {
+        channel: channel(),
+        key: "key-1".into(),
+        operation: OPERATION,
+        range: None,
+    };
     let tail_5 = SlotTail { changes: vec![key.into()], ..tail.clone() };
     let tail_6 = SlotTail { changes: values::changes(), ..tail.clone() };
-    let ack = TailAck { slot, term: 7, from: 1, index: 9, behind: false, shown_after: 8 };
-    let followed =
-        FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true, urgent: false };
+    let ack = TailAck { slot, term: 7, from: 1, index: 9, has_gap: false, delivered_after: 8 };
+    let follow_request =
+        FollowRequest { slot, term: 7, number: 2, digest: 99, committed: true, urgent: false };
     vec![
-        PeerFrame::Owned { slots: vec![range], yours: true },
-        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live: None },
-        PeerFrame::Promise(ClaimAnswer {
+        PeerFrame::Owned { slots: vec![range], is_preferred_owner: true },
+        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: None },
+        PeerFrame::Promise(ClaimResponse {
             claim: 4,
             attempt: 1,
             part: 0,
@@ -145,39 +161,57 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
             digests: vec![digest],
             interest: vec![SlotInterest { slot, channels: vec![] }],
             live: vec![NODE],
-            vanished: vec![Vanished { node: NODE, ago_ms: 900 }],
+            failed: vec![FailedMember { node: NODE, ago_ms: 900 }],
             last: true,
-            brief: None,
+            compact: None,
             replica_sets: vec![],
         }),
         PeerFrame::Pull { claim: 4, pull: 6, slots: vec![SlotTops { slot, streams: vec![top] }] },
-        PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![slot_copy()], last: true },
-        PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![slot_copy_2()], last: true },
-        PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![rare_copy()], last: true },
         PeerFrame::Pulled {
             claim: 4,
             pull: 6,
             number: 0,
-            copies: vec![copy_with_events()],
+            snapshots: vec![slot_snapshot()],
             last: true,
         },
         PeerFrame::Pulled {
             claim: 4,
             pull: 6,
             number: 0,
-            copies: vec![copy_with_details()],
+            snapshots: vec![slot_snapshot_v2()],
             last: true,
         },
         PeerFrame::Pulled {
             claim: 4,
             pull: 6,
             number: 0,
-            copies: vec![values::copy()],
+            snapshots: vec![snapshot_with_extras()],
+            last: true,
+        },
+        PeerFrame::Pulled {
+            claim: 4,
+            pull: 6,
+            number: 0,
+            snapshots: vec![snapshot_with_events()],
+            last: true,
+        },
+        PeerFrame::Pulled {
+            claim: 4,
+            pull: 6,
+            number: 0,
+            snapshots: vec![snapshot_with_details()],
+            last: true,
+        },
+        PeerFrame::Pulled {
+            claim: 4,
+            pull: 6,
+            number: 0,
+            snapshots: vec![values::snapshot()],
             last: true,
         },
         PeerFrame::PulledAck { pull: 6, number: 1 },
-        PeerFrame::Stray { slots: vec![digest] },
-        PeerFrame::Kept { slots: vec![KeptSlot { slot, digest: 99, whole: true }] },
+        PeerFrame::OrphanReport { slots: vec![digest] },
+        PeerFrame::OrphanAck { slots: vec![AckedOrphan { slot, digest: 99, is_complete: true }] },
         PeerFrame::Replicate { tails: vec![tail] },
         PeerFrame::Replicate { tails: vec![tail_2] },
         PeerFrame::Replicate { tails: vec![tail_3] },
@@ -186,25 +220,25 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Replicate { tails: vec![tail_6] },
         PeerFrame::Replicated { slots: vec![ack] },
         PeerFrame::Fenced { slots: vec![SlotEpoch { slot, epoch: EPOCH }] },
-        PeerFrame::Follow { slots: vec![followed] },
-        PeerFrame::Followed { slots: vec![HeldCopy { slot, term: 7, number: 2 }] },
+        PeerFrame::Follow { slots: vec![follow_request] },
+        PeerFrame::Followed { slots: vec![FollowAck { slot, term: 7, number: 2 }] },
         PeerFrame::Confirm { number: 11, slots: vec![term] },
         PeerFrame::Confirmed { number: 11, slots: vec![term] },
-        PeerFrame::Covered,
+        PeerFrame::CaughtUp,
         PeerFrame::Inspect { number: 12 },
         PeerFrame::Inspected { number: 12, report: Bytes::from_static(b"{}") },
-        PeerFrame::Carry {
+        PeerFrame::ForwardCommands {
             number: 13,
             client: CLIENT,
             session: CLIENT,
             commands: Bytes::from_static(b"{\"id\":3,\"ping\":{}}"),
         },
-        PeerFrame::Carried { number: 13, taken: true },
-        PeerFrame::GatewayWorker { letter: Bytes::from_static(b"letter") },
-        PeerFrame::Question { number: 14, question: Bytes::from_static(b"\"survey\"") },
-        PeerFrame::Bus { letter: Bytes::from_static(b"letter") },
-        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live: Some(0xfeed) },
-        PeerFrame::Promise(ClaimAnswer {
+        PeerFrame::CommandsForwarded { number: 13, accepted: true },
+        PeerFrame::GatewayWorker { packet: Bytes::from_static(b"letter") },
+        PeerFrame::AdminQuery { number: 14, query: Bytes::from_static(b"\"survey\"") },
+        PeerFrame::Bus { packet: Bytes::from_static(b"letter") },
+        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: Some(0xfeed) },
+        PeerFrame::Promise(ClaimResponse {
             claim: 4,
             attempt: 1,
             part: 0,
@@ -212,9 +246,9 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
             digests: vec![],
             interest: vec![],
             live: vec![],
-            vanished: vec![],
+            failed: vec![],
             last: true,
-            brief: Some(BriefAnswer { sees_same: true, is_unconcerned: false }),
+            compact: Some(CompactResponse { same_live_nodes: true, is_unaffected: false }),
             replica_sets: vec![],
         }),
     ]
@@ -257,7 +291,7 @@ pub(super) fn refusals() -> Vec<Refusal> {
         Refusal::Slots { yours: 16, ours: 16384 },
         Refusal::Copies { yours: 1, ours: 2 },
         Refusal::AlreadyLinked,
-        Refusal::Myself(NODE),
+        Refusal::SelfDial(NODE),
         Refusal::Other("busy".into()),
     ]
 }

@@ -6,7 +6,7 @@ pub(super) const CLIENT: ClientId = ClientId(0xffee_ddcc_bbaa_9988_7766_5544_332
 pub(super) const SLOT: Slot = Slot(4711);
 pub(super) const EPOCH: Epoch = Epoch { term: 7, owner: NODE };
 pub(super) const STREAM: StreamEpoch = StreamEpoch { epoch: EPOCH, index: 3 };
-pub(super) const AT: Position = Position { epoch: STREAM, offset: 300 };
+pub(super) const POSITION: Position = Position { epoch: STREAM, offset: 300 };
 pub(super) const STAMP: Stamp = Stamp { epoch: EPOCH, index: 9 };
 pub(super) const OPERATION: OperationId = OperationId { gateway: NODE, number: 70_000 };
 pub(super) const OPTIONS: ChannelOptions = ChannelOptions {
@@ -42,12 +42,12 @@ pub(super) fn publication() -> Publication {
     Publication { epoch: STREAM, offset: 301, message: message() }
 }
 
-pub(super) fn entry() -> EntryCopy {
-    EntryCopy { publication: publication(), operation: OPERATION, ttl_ms: 299_000 }
+pub(super) fn entry() -> EntrySnapshot {
+    EntrySnapshot { publication: publication(), operation: OPERATION, ttl_ms: 299_000 }
 }
 
-pub(super) fn stamped(change: UserChange) -> Stamped {
-    Stamped { stamp: STAMP, change }
+pub(super) fn stamped(change: UserChange) -> StampedChange {
+    StampedChange { stamp: STAMP, change }
 }
 
 pub(super) fn user_changes() -> Vec<UserChange> {
@@ -62,14 +62,15 @@ pub(super) fn user_changes() -> Vec<UserChange> {
 }
 
 pub(super) fn queries() -> Vec<Query> {
-    let history = History { limit: 10, since: Some(AT), reverse: true, bytes: 512 * 1024 };
+    let history =
+        HistoryQuery { limit: 10, since: Some(POSITION), reverse: true, bytes: 512 * 1024 };
     let subscribe = |info, recover| Query::Subscribe { info, recover };
     vec![
         subscribe(Some(info()), Recover::No),
-        subscribe(None, Recover::From(AT)),
+        subscribe(None, Recover::From(POSITION)),
         subscribe(None, Recover::Offset(12)),
         subscribe(None, Recover::Unknown),
-        Query::Resume(AT),
+        Query::Resume(POSITION),
         Query::History(history),
         Query::Presence,
         Query::PresenceStats,
@@ -81,9 +82,9 @@ pub(super) fn queries() -> Vec<Query> {
     ]
 }
 
-pub(super) fn answers() -> Vec<Answer> {
+pub(super) fn responses() -> Vec<Response> {
     let subscribed = |position, user| {
-        Answer::Subscribed(Subscribed {
+        Response::Subscribed(Subscribed {
             position,
             recovered: true,
             publications: vec![publication()],
@@ -107,35 +108,38 @@ pub(super) fn answers() -> Vec<Answer> {
         ErrorCode::NoMemory,
         ErrorCode::NoDisk,
     ];
-    let mut answers = vec![
-        subscribed(Some(AT), UserState::None),
+    let mut responses = vec![
+        subscribed(Some(POSITION), UserState::None),
         subscribed(None, UserState::Subscriptions(vec![channel()])),
-        Answer::History { publications: vec![publication()], position: AT },
-        Answer::Presence(vec![info()]),
-        Answer::PresenceStats { clients: 3, users: 2 },
-        Answer::User(UserState::Status(Status::Online)),
-        Answer::User(UserState::Status(Status::Offline(5_000))),
-        Answer::User(UserState::Status(Status::Unknown)),
-        Answer::User(UserState::Revoking {
+        Response::History { publications: vec![publication()], position: POSITION },
+        Response::Presence(vec![info()]),
+        Response::PresenceStats { clients: 3, users: 2 },
+        Response::User(UserState::Status(Status::Online)),
+        Response::User(UserState::Status(Status::Offline(5_000))),
+        Response::User(UserState::Status(Status::Unknown)),
+        Response::User(UserState::WithRevocations {
             channels: vec![channel()],
-            revoked: vec![Revoked::Token("id-1".into()), Revoked::MadeBefore(1_700_000_000)],
+            revoked: vec![
+                TokenRevocation::Token("id-1".into()),
+                TokenRevocation::IssuedBefore(1_700_000_000),
+            ],
         }),
-        Answer::Attributes(vec![Attribute {
+        Response::Attributes(vec![Attribute {
             key: "theme".into(),
             value: Bytes::from_static(b"\"dark\""),
         }]),
-        Answer::Taken,
-        Answer::Gateways(vec![NODE]),
+        Response::Accepted,
+        Response::Gateways(vec![NODE]),
     ];
-    answers.extend(codes.map(Answer::Failed));
-    answers
+    responses.extend(codes.map(Response::Failed));
+    responses
 }
 
 pub(super) fn outcomes() -> Vec<Outcome> {
     vec![
-        Outcome::Published { position: Some(AT), copies: 2 },
-        Outcome::Published { position: None, copies: 2 },
-        Outcome::Changed { copies: 2 },
+        Outcome::Published { position: Some(POSITION), replicas: 2 },
+        Outcome::Published { position: None, replicas: 2 },
+        Outcome::Changed { replicas: 2 },
         Outcome::Expected(5),
         Outcome::NotOwner(Some(NODE)),
         Outcome::NotOwner(None),
@@ -158,26 +162,26 @@ pub(super) fn changes() -> Vec<Change> {
     };
     let mut changes = vec![
         publish(None, None),
-        publish(Some(AT), Some("key-1".into())),
-        Change::Begin { channel: channel(), options: OPTIONS, epoch: STREAM },
-        Change::Forget { channel: channel(), position: AT },
-        Change::ForgetUser { user: inbox(), upto: STAMP },
+        publish(Some(POSITION), Some("key-1".into())),
+        Change::CreateStream { channel: channel(), options: OPTIONS, epoch: STREAM },
+        Change::DeleteStream { channel: channel(), position: POSITION },
+        Change::PurgeUserTombstones { user: inbox(), up_to: STAMP },
     ];
     changes.extend(user_changes().into_iter().map(|change| user(stamped(change))));
     changes
 }
 
-pub(super) fn slot_copy() -> SlotCopy {
-    let sides = SidesCopy {
+pub(super) fn slot_snapshot() -> SlotSnapshot {
+    let forks = ForksSnapshot {
         epochs: vec![
-            SideEpoch { epoch: STREAM, side: Side { first: 5, follows: Some(AT) } },
-            SideEpoch { epoch: STREAM, side: Side { first: 1, follows: None } },
+            ForkEpoch { epoch: STREAM, start: ForkStart { first: 5, follows: Some(POSITION) } },
+            ForkEpoch { epoch: STREAM, start: ForkStart { first: 1, follows: None } },
         ],
-        names: vec![SideName { position: AT, operation: OPERATION }],
-        gone: vec![DroppedSide { last: AT, before: 12 }],
-        taken: vec![TakenEpoch { epoch: STREAM, upto: 13 }],
+        aliases: vec![ForkAlias { position: POSITION, operation: OPERATION }],
+        truncated: vec![TruncatedFork { last: POSITION, gap_offset: 12 }],
+        merged: vec![MergedEpoch { epoch: STREAM, up_to: 13 }],
     };
-    let stream = StreamCopy {
+    let stream = StreamSnapshot {
         channel: channel(),
         options: OPTIONS,
         lineage: vec![EpochStart { epoch: STREAM, first: 1 }],
@@ -187,72 +191,75 @@ pub(super) fn slot_copy() -> SlotCopy {
         idle_ms: 40,
         after: 300,
         entries: vec![entry()],
-        goes_on: false,
-        sides,
+        has_more: false,
+        forks,
         gap: 2,
     };
-    let loose = LoosePublication { options: OPTIONS, follows: AT, entry: entry() };
-    let field = FieldCopy { stamped: stamped(UserChange::Online), committed: true, age_ms: 77 };
-    SlotCopy {
+    let detached = DetachedPublication { options: OPTIONS, follows: POSITION, entry: entry() };
+    let field = FieldSnapshot { stamped: stamped(UserChange::Online), committed: true, age_ms: 77 };
+    SlotSnapshot {
         slot: SLOT,
         applied: vec![OperationId { gateway: NODE, number: 70_000 }],
         streams: vec![stream],
-        loose: vec![LooseCopy { channel: channel(), publication: loose }],
-        keys: vec![KeyCopy {
+        detached: vec![DetachedSnapshot { channel: channel(), publication: detached }],
+        keys: vec![KeySnapshot {
             channel: channel(),
             key: "key-1".into(),
             operation: OPERATION,
             ttl_ms: 250_000,
             position: None,
         }],
-        users: vec![UserCopy { user: inbox(), ttl_ms: 120_000, fields: vec![field] }],
-        rare: None,
+        users: vec![UserSnapshot { user: inbox(), ttl_ms: 120_000, fields: vec![field] }],
+        extras: None,
     }
 }
 
 pub(super) fn removal() -> Removal {
-    Removal { names: vec![AT], ttl_ms: 300_000 }
+    Removal { last_positions: vec![POSITION], ttl_ms: 300_000 }
 }
 
 /// A copy of a slot from a node that speaks version 2.
-pub(super) fn slot_copy_2() -> SlotCopy {
-    let mut copy = slot_copy();
-    copy.keys.iter_mut().for_each(|key| key.position = Some(AT));
-    copy
+pub(super) fn slot_snapshot_v2() -> SlotSnapshot {
+    let mut snapshot = slot_snapshot();
+    snapshot.keys.iter_mut().for_each(|key| key.position = Some(POSITION));
+    snapshot
 }
 
 /// A copy of a slot with what few slots have.
-pub(super) fn rare_copy() -> SlotCopy {
-    let mut copy = slot_copy_2();
-    copy.rare_mut().removed = vec![RemovedCopy { channel: channel(), removal: removal() }];
-    copy
+pub(super) fn snapshot_with_extras() -> SlotSnapshot {
+    let mut snapshot = slot_snapshot_v2();
+    snapshot.extras_mut().removed =
+        vec![RemovalSnapshot { channel: channel(), removal: removal() }];
+    snapshot
 }
 
-pub(super) fn past() -> PastEvents {
-    PastEvents { epoch: EPOCH, upto: 8, dropped: 3, reported: 2 }
+pub(super) fn watermark() -> EventWatermark {
+    EventWatermark { epoch: EPOCH, up_to: 8, dropped: 3, reported: 2 }
 }
 
 /// A copy of a slot with events for the operator's backend.
-pub(super) fn copy_with_events() -> SlotCopy {
+pub(super) fn snapshot_with_events() -> SlotSnapshot {
     let event =
-        WaitingEvent { stamp: STAMP, subject: inbox(), came: true, ago_ms: 40, detail: None };
-    let mut copy = rare_copy();
-    copy.rare_mut().add_events(EventsCopy { waiting: vec![event], past: vec![past()] });
-    copy
+        PendingEvent { stamp: STAMP, subject: inbox(), is_present: true, ago_ms: 40, detail: None };
+    let mut snapshot = snapshot_with_extras();
+    snapshot
+        .extras_mut()
+        .add_events(EventsSnapshot { pending: vec![event], watermarks: vec![watermark()] });
+    snapshot
 }
 
 /// The same with events about a connection and a publication.
-pub(super) fn copy_with_details() -> SlotCopy {
+pub(super) fn snapshot_with_details() -> SlotSnapshot {
     let event = |subject, detail| {
         let detail = Some(Box::new(detail));
-        WaitingEvent { stamp: STAMP, subject, came: true, ago_ms: 40, detail }
+        PendingEvent { stamp: STAMP, subject, is_present: true, ago_ms: 40, detail }
     };
-    let publication = Detail::Publication { position: AT, message: message() };
-    let connection = event(inbox(), Detail::Connection(CLIENT));
-    let waiting = vec![connection, event(channel(), publication)];
-    let mut copy = rare_copy();
-    copy.rare_mut().add_events(EventsCopy { waiting, past: vec![] });
-    copy
+    let publication = EventDetail::Publication { position: POSITION, message: message() };
+    let connection = event(inbox(), EventDetail::Connection(CLIENT));
+    let pending = vec![connection, event(channel(), publication)];
+    let mut snapshot = snapshot_with_extras();
+    snapshot.extras_mut().add_events(EventsSnapshot { pending, watermarks: vec![] });
+    snapshot
 }
 
 /// Changes that make events about connections and publications.

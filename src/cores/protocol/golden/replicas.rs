@@ -14,20 +14,20 @@ fn set() -> Arc<ReplicaSet> {
 }
 
 fn table(part: TablePart, records: RecordsPart) -> PeerFrame {
-    let mut copy = values::copy();
-    copy.rare_mut().values_mut(EPOCH).values[0].in_transaction = true;
-    copy.rare_mut().table_part = Some(part);
-    copy.rare_mut().records_part = Some(records);
-    PeerFrame::Pulled { claim: 4, pull: 6, number: 0, copies: vec![copy], last: true }
+    let mut snapshot = values::snapshot();
+    snapshot.extras_mut().values_mut(EPOCH).values[0].in_transaction = true;
+    snapshot.extras_mut().table_part = Some(part);
+    snapshot.extras_mut().records_part = Some(records);
+    PeerFrame::Pulled { claim: 4, pull: 6, number: 0, snapshots: vec![snapshot], last: true }
 }
 
 fn tail() -> SlotTail {
     let link = Some(ChangeLink { follows: 7, index: 10 });
     let changes = [
         Change::TakeOverValues { epoch: EPOCH, base: 99 },
-        Change::Values { change: ValuesCopy::new(EPOCH).into(), lowest: 1, link },
+        Change::Values { change: ValuesSnapshot::new(EPOCH).into(), lowest_pending: 1, link },
         Change::ForgetGateways { gateways: vec![NODE] },
-        Change::Key {
+        Change::IdempotencyKey {
             channel: channel(),
             key: "k".into(),
             operation: OPERATION,
@@ -35,7 +35,15 @@ fn tail() -> SlotTail {
         },
     ];
     let changes = changes.map(Arc::new).into();
-    SlotTail { slot: SLOT, term: 7, from: 1, after: 8, changes, committed: 8, enough: false }
+    SlotTail {
+        slot: SLOT,
+        term: 7,
+        from: 1,
+        after: 8,
+        changes,
+        committed: 8,
+        commit_on_receipt: false,
+    }
 }
 
 pub(super) fn frames() -> Vec<PeerFrame> {
@@ -44,10 +52,14 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         origins: vec![HistoryOrigin { id: 77, horizon: 2 }],
         epochs: vec![EpochChanges { term: 7, owner: 5, last: 10 }],
     };
-    let known =
-        KnownReplicaSet { set: set(), slots: vec![slots], is_first_hand: true, leased_ms: 400 };
-    let followed =
-        FollowedSlot { slot, term: 7, number: 2, digest: 99, committed: true, urgent: true };
+    let known = KnownReplicaSet {
+        set: set(),
+        slots: vec![slots],
+        is_from_owner: true,
+        lease_remaining_ms: 400,
+    };
+    let follow_request =
+        FollowRequest { slot, term: 7, number: 2, digest: 99, committed: true, urgent: true };
     let registration = Registration { set: set(), slots: vec![RangeTerm { slots, term: 7 }] };
     vec![
         table(TablePart::More, RecordsPart::More),
@@ -56,11 +68,11 @@ pub(super) fn frames() -> Vec<PeerFrame> {
             RecordsPart::Last(vec![RANGE]),
         ),
         PeerFrame::Replicate { tails: vec![tail()] },
-        PeerFrame::Follow { slots: vec![followed] },
+        PeerFrame::Follow { slots: vec![follow_request] },
         PeerFrame::Register { number: 3, sets: vec![registration] },
         PeerFrame::Registered { number: 3, rejected: vec![SlotEpoch { slot, epoch: EPOCH }] },
         PeerFrame::Result { slot, number: 1, outcome: Outcome::Failed(ErrorCode::NoReplica) },
-        PeerFrame::Promise(ClaimAnswer {
+        PeerFrame::Promise(ClaimResponse {
             claim: 4,
             attempt: 1,
             part: 0,
@@ -68,9 +80,9 @@ pub(super) fn frames() -> Vec<PeerFrame> {
             digests: vec![],
             interest: vec![],
             live: vec![],
-            vanished: vec![],
+            failed: vec![],
             last: true,
-            brief: Some(BriefAnswer::default()),
+            compact: Some(CompactResponse::default()),
             replica_sets: vec![known],
         }),
     ]

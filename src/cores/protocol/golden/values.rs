@@ -5,7 +5,7 @@ use super::*;
 use crate::protocol::value::*;
 
 const BYTES: Bytes = Bytes::from_static(b"41");
-const VERSION: ValueVersion = ValueVersion { stamp: Some(STAMP), is_there: true };
+const VERSION: ValueVersion = ValueVersion { stamp: Some(STAMP), exists: true };
 
 fn key() -> ValueKey {
     ValueKey::new(KeySpace::Database(2), b"visits").expect("a short name")
@@ -19,14 +19,14 @@ fn stored() -> Option<StoredValue> {
     Some(StoredValue { bytes: BYTES, ttl_ms: Some(60_000) })
 }
 
-pub(super) fn bodies() -> Vec<Body> {
-    let step = |when, edit| ValueStep { key: key(), when, edit, tells: true };
+pub(super) fn bodies() -> Vec<OperationBody> {
+    let step = |condition, edit| ValueStep { key: key(), condition, edit, return_previous: true };
     let steps = smallvec![
-        step(Condition::Always, ValueEdit::Nothing),
-        step(Condition::Absent, ValueEdit::Set(BYTES, Lifespan::Ms(500))),
-        step(Condition::Present, ValueEdit::Set(BYTES, Lifespan::Unchanged)),
+        step(Condition::Always, ValueEdit::ReadOnly),
+        step(Condition::Absent, ValueEdit::Set(BYTES, Ttl::Ms(500))),
+        step(Condition::Present, ValueEdit::Set(BYTES, Ttl::Unchanged)),
         step(Condition::Equals(BYTES), ValueEdit::Delete),
-        step(Condition::EndsWithin { least_ms: 1, most_ms: 2 }, ValueEdit::End(Lifespan::Endless)),
+        step(Condition::TtlWithin { min_ms: 1, max_ms: 2 }, ValueEdit::SetTtl(Ttl::Infinite)),
         step(Condition::Always, ValueEdit::Add(-3)),
         step(Condition::Always, ValueEdit::Append(BYTES)),
     ];
@@ -36,26 +36,27 @@ pub(super) fn bodies() -> Vec<Body> {
         ValueRequest::Enqueue { queue: queue(), job: BYTES },
         ValueRequest::Take(queue()),
     ];
-    let body =
-        |request| Body::Values(ValueOperation { request: Arc::new(request), reserved: true });
+    let body = |request| {
+        OperationBody::Values(ValueOperation { request: Arc::new(request), reserved: true })
+    };
     requests.map(body).into()
 }
 
 pub(super) fn outcomes() -> Vec<Outcome> {
-    let ends = [
-        StepEnd::Done(42),
-        StepEnd::Skipped,
-        StepEnd::NotANumber,
-        StepEnd::Overflow,
-        StepEnd::TooLong,
+    let statuses = [
+        StepStatus::Done(42),
+        StepStatus::Skipped,
+        StepStatus::NotANumber,
+        StepStatus::Overflow,
+        StepStatus::TooLong,
     ];
     let replies = [
-        ValueReply::Ran(
-            ends.into_iter().map(|end| StepOutcome { end, before: stored() }).collect(),
+        ValueReply::Executed(
+            statuses.into_iter().map(|status| StepOutcome { status, previous: stored() }).collect(),
         ),
-        ValueReply::Outdated,
-        ValueReply::Queued(queue().job(STAMP)),
-        ValueReply::Lent(Some(LentJob { key: queue().job(STAMP), bytes: BYTES })),
+        ValueReply::Conflict,
+        ValueReply::Queued(queue().job_key(STAMP)),
+        ValueReply::Leased(Some(LeasedJob { key: queue().job_key(STAMP), bytes: BYTES })),
     ];
     replies.map(Outcome::Values).into()
 }
@@ -65,49 +66,49 @@ pub(super) fn queries() -> Vec<Query> {
     [ValueQuery::Read(key()), list, ValueQuery::Reserve(queue())].map(Query::Values).into()
 }
 
-pub(super) fn answers() -> Vec<Answer> {
-    let state = ValueAnswer::State(ValueState { value: stored(), version: VERSION });
-    let keys = ValueAnswer::Keys { keys: vec![key()], next: Some(8) };
-    [state, keys, ValueAnswer::Turn].map(Answer::Value).into()
+pub(super) fn responses() -> Vec<Response> {
+    let state = ValueResponse::State(ValueState { value: stored(), version: VERSION });
+    let keys = ValueResponse::Keys { keys: vec![key()], next: Some(8) };
+    [state, keys, ValueResponse::JobAvailable].map(Response::Value).into()
 }
 
-fn values() -> ValuesCopy {
-    let value = ValueCopy {
+fn values() -> ValuesSnapshot {
+    let value = ValueSnapshot {
         key: key(),
         stamp: STAMP,
         value: stored(),
-        gone_ms: 0,
+        deleted_ago_ms: 0,
         committed: true,
         in_transaction: false,
     };
     let reply =
-        ReplyCopy { operation: OPERATION, reply: Some(ValueReply::Outdated), ttl_ms: 9_000 };
-    ValuesCopy { epoch: EPOCH, values: smallvec![value], replies: smallvec![reply] }
+        ReplySnapshot { operation: OPERATION, reply: Some(ValueReply::Conflict), ttl_ms: 9_000 };
+    ValuesSnapshot { epoch: EPOCH, values: smallvec![value], replies: smallvec![reply] }
 }
 
 pub(super) fn changes() -> Vec<Arc<Change>> {
-    let forget = Change::ForgetValues { keys: vec![ForgottenKey { key: key(), stamp: STAMP }] };
+    let purge = Change::PurgeValueTombstones { keys: vec![PurgedKey { key: key(), stamp: STAMP }] };
     vec![
-        Change::Values { change: values().into(), lowest: 69_999, link: None }.into(),
-        forget.into(),
+        Change::Values { change: values().into(), lowest_pending: 69_999, link: None }.into(),
+        purge.into(),
     ]
 }
 
-pub(super) fn copy() -> SlotCopy {
-    let mut copy = rare_copy();
-    *copy.rare_mut().values_mut(EPOCH) = values();
-    copy
+pub(super) fn snapshot() -> SlotSnapshot {
+    let mut snapshot = snapshot_with_extras();
+    *snapshot.extras_mut().values_mut(EPOCH) = values();
+    snapshot
 }
 
 /// Checks that the frames show every variant of the enums for values.
-pub(super) fn assert_shown(encoded: &[Vec<u8>]) {
-    assert_all_shown::<ValueRequest>(encoded);
-    assert_all_shown::<ValueReply>(encoded);
-    assert_all_shown::<ValueQuery>(encoded);
-    assert_all_shown::<ValueAnswer>(encoded);
-    assert_all_shown::<KeySpace>(encoded);
-    assert_all_shown::<Condition>(encoded);
-    assert_all_shown::<ValueEdit>(encoded);
-    assert_all_shown::<Lifespan>(encoded);
-    assert_all_shown::<StepEnd>(encoded);
+pub(super) fn assert_covered(encoded: &[Vec<u8>]) {
+    assert_all_covered::<ValueRequest>(encoded);
+    assert_all_covered::<ValueReply>(encoded);
+    assert_all_covered::<ValueQuery>(encoded);
+    assert_all_covered::<ValueResponse>(encoded);
+    assert_all_covered::<KeySpace>(encoded);
+    assert_all_covered::<Condition>(encoded);
+    assert_all_covered::<ValueEdit>(encoded);
+    assert_all_covered::<Ttl>(encoded);
+    assert_all_covered::<StepStatus>(encoded);
 }

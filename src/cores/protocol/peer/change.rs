@@ -3,13 +3,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::copy::{ChangeRange, EntryCopy, Removal};
-use super::event::PastEvents;
-use super::value::{ChangeLink, ForgottenKey, ValuesCopy};
+use super::event::EventWatermark;
+use super::snapshot::{ChangeRange, EntrySnapshot, Removal};
+use super::value::{ChangeLink, PurgedKey, ValuesSnapshot};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
 use crate::protocol::message::OperationId;
-use crate::protocol::user::{Stamp, Stamped};
+use crate::protocol::user::{Stamp, StampedChange};
 
 /// Changes of one slot, in order.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub struct SlotTail {
     pub committed: u64,
     /// Whether the changes are committed as soon as the receiver holds them, too. It can then show them to
     /// its clients at once.
-    pub enough: bool,
+    pub commit_on_receipt: bool,
 }
 
 /// How far a node holds the changes of a slot.
@@ -43,14 +43,14 @@ pub struct TailAck {
     /// The node holds all changes from there to this index.
     pub index: u64,
     /// Whether changes are missing before those of the tail.
-    pub behind: bool,
+    pub has_gap: bool,
     /// The node has shown the publications behind this index to its clients, and has told their senders.
-    pub shown_after: u64,
+    pub delivered_after: u64,
 }
 
 /// A slot of which a node must hold a whole copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct FollowedSlot {
+pub struct FollowRequest {
     /// The slot.
     pub slot: Slot,
     /// The term of the owner's epoch.
@@ -78,7 +78,7 @@ pub enum Change {
         /// The position before it; `None` if that is the previous offset of the same epoch.
         follows: Option<Position>,
         /// The publication, with the operation that made it.
-        entry: EntryCopy,
+        entry: EntrySnapshot,
         /// The idempotency key that it used.
         key: Option<Arc<str>>,
         /// The stamp of the event that it makes for the operator's backend.
@@ -86,7 +86,8 @@ pub enum Change {
         event: Option<Box<Stamp>>,
     },
     /// A new, empty stream begins.
-    Begin {
+    #[serde(rename = "Begin")]
+    CreateStream {
         /// The channel.
         channel: Channel,
         /// Its configuration.
@@ -95,7 +96,8 @@ pub enum Change {
         epoch: StreamEpoch,
     },
     /// A stream is forgotten, because it was empty for a long time.
-    Forget {
+    #[serde(rename = "Forget")]
+    DeleteStream {
         /// The channel.
         channel: Channel,
         /// Its last position.
@@ -110,17 +112,18 @@ pub enum Change {
         /// The gateway's operation that asked for it; `None` if there is none, or if it was noted before.
         operation: Option<OperationId>,
         /// The change.
-        stamped: Stamped,
+        stamped: StampedChange,
         /// From the owner's last tracked change up to this one, if this one is tracked and new (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         range: Option<ChangeRange>,
     },
     /// The owner forgets what was deleted of a user's record, up to a stamp.
-    ForgetUser {
+    #[serde(rename = "ForgetUser")]
+    PurgeUserTombstones {
         /// The user's inbox.
         user: Channel,
         /// The stamp of the last deletion that is forgotten.
-        upto: Stamp,
+        up_to: Stamp,
     },
 
     // Version 2.
@@ -134,16 +137,18 @@ pub enum Change {
         operation: OperationId,
     },
     /// The operator's backend was told events.
-    Told {
+    #[serde(rename = "Told")]
+    EventsDelivered {
         /// The inbox or channel of the last of them.
         subject: Channel,
         /// How far events needn't be told any more.
-        past: Vec<PastEvents>,
+        watermarks: Vec<EventWatermark>,
     },
 
     // Version 3.
     /// A publication was shown and isn't kept. Its idempotency key is.
-    Key {
+    #[serde(rename = "Key")]
+    IdempotencyKey {
         /// The channel.
         channel: Channel,
         /// The key.
@@ -159,17 +164,18 @@ pub enum Change {
     /// Values are written, and operations get their replies.
     Values {
         /// The values and the replies.
-        change: Arc<ValuesCopy>,
+        change: Arc<ValuesSnapshot>,
         /// The gateways of these operations wait for none below this number.
-        lowest: u64,
+        lowest_pending: u64,
         /// Its place in the history of the values (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         link: Option<ChangeLink>,
     },
     /// The owner forgets tombstones of values that have no history.
-    ForgetValues {
+    #[serde(rename = "ForgetValues")]
+    PurgeValueTombstones {
         /// The keys.
-        keys: Vec<ForgottenKey>,
+        keys: Vec<PurgedKey>,
     },
 
     // Version 5.

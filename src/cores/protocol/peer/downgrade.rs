@@ -1,7 +1,7 @@
 //! Frames for a cluster that has nodes of version 4. These close the link if they read a field that they don't know.
 use std::sync::Arc;
 
-use super::{Change, PeerFrame, ValuesCopy};
+use super::{Change, PeerFrame, ValuesSnapshot};
 
 impl PeerFrame {
     /// Leaves out what version 5 has added to the frames of earlier versions.
@@ -10,15 +10,16 @@ impl PeerFrame {
             Self::Replicate { tails } => {
                 tails.iter_mut().flat_map(|tail| &mut tail.changes).for_each(downgrade_change);
             }
-            Self::Pulled { copies, .. } => {
-                let parts = copies.iter_mut().filter_map(|copy| copy.rare.as_deref_mut());
+            Self::Pulled { snapshots, .. } => {
+                let parts =
+                    snapshots.iter_mut().filter_map(|snapshot| snapshot.extras.as_deref_mut());
                 for part in parts {
                     (part.table_part, part.records_part) = (None, None);
                     part.values.iter_mut().for_each(downgrade_values);
                 }
             }
             Self::Follow { slots } => slots.iter_mut().for_each(|slot| slot.urgent = false),
-            Self::Promise(answer) => answer.replica_sets.clear(),
+            Self::Promise(response) => response.replica_sets.clear(),
             _ => {}
         }
     }
@@ -26,26 +27,28 @@ impl PeerFrame {
 
 fn downgrade_change(logged: &mut Arc<Change>) {
     match &**logged {
-        Change::Values { change, lowest, link }
+        Change::Values { change, lowest_pending, link }
             if link.is_some() || change.values.iter().any(|it| it.in_transaction) =>
         {
-            let (mut change, lowest) = (change.clone(), *lowest);
+            let (mut change, lowest_pending) = (change.clone(), *lowest_pending);
             downgrade_values(Arc::make_mut(&mut change));
-            *logged = Arc::new(Change::Values { change, lowest, link: None });
+            *logged = Arc::new(Change::Values { change, lowest_pending, link: None });
         }
-        Change::User { range: Some(_), .. } | Change::Key { range: Some(_), .. } => {
-            if let Change::User { range, .. } | Change::Key { range, .. } = Arc::make_mut(logged) {
+        Change::User { range: Some(_), .. } | Change::IdempotencyKey { range: Some(_), .. } => {
+            if let Change::User { range, .. } | Change::IdempotencyKey { range, .. } =
+                Arc::make_mut(logged)
+            {
                 *range = None;
             }
         }
         // The change keeps its index, and does nothing.
         Change::TakeOverValues { .. } | Change::ForgetGateways { .. } => {
-            *logged = Arc::new(Change::ForgetValues { keys: vec![] });
+            *logged = Arc::new(Change::PurgeValueTombstones { keys: vec![] });
         }
         _ => {}
     }
 }
 
-fn downgrade_values(copy: &mut ValuesCopy) {
-    copy.values.iter_mut().for_each(|value| value.in_transaction = false);
+fn downgrade_values(snapshot: &mut ValuesSnapshot) {
+    snapshot.values.iter_mut().for_each(|value| value.in_transaction = false);
 }

@@ -10,48 +10,51 @@ use crate::protocol::user::Stamp;
 
 /// The events of a slot, or a part of them.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct EventsCopy {
+pub struct EventsSnapshot {
     /// The events that the backend hasn't confirmed.
-    pub waiting: Vec<WaitingEvent>,
+    #[serde(rename = "waiting")]
+    pub pending: Vec<PendingEvent>,
     /// Earlier ones.
-    pub past: Vec<PastEvents>,
+    #[serde(rename = "past")]
+    pub watermarks: Vec<EventWatermark>,
 }
 
-impl EventsCopy {
+impl EventsSnapshot {
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
-        let waiting = self.waiting.iter().map(WaitingEvent::bytes);
-        waiting.sum::<usize>() + self.past.len() * size_of::<PastEvents>()
+    pub fn size_bytes(&self) -> usize {
+        let pending = self.pending.iter().map(PendingEvent::size_bytes);
+        pending.sum::<usize>() + self.watermarks.len() * size_of::<EventWatermark>()
     }
 }
 
 /// An event that the backend hasn't confirmed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct WaitingEvent {
+pub struct PendingEvent {
     /// The stamp of the change that made it.
     pub stamp: Stamp,
     /// The inbox of the user, or the channel.
     pub subject: Channel,
     /// Whether somebody came; otherwise nobody is there any more.
-    pub came: bool,
+    #[serde(rename = "came")]
+    pub is_present: bool,
     /// Milliseconds since it happened.
     pub ago_ms: u64,
     /// Its subject, if that isn't the user or the channel itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub detail: Option<Box<Detail>>,
+    pub detail: Option<Box<EventDetail>>,
 }
 
-impl WaitingEvent {
+impl PendingEvent {
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
-        let detail = self.detail.as_ref().map_or(0, |detail| detail.bytes());
+    pub fn size_bytes(&self) -> usize {
+        let detail = self.detail.as_ref().map_or(0, |detail| detail.size_bytes());
         size_of::<Self>() + self.subject.as_str().len() + detail
     }
 }
 
 /// The part of a user or channel that an event is about.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum Detail {
+pub enum EventDetail {
     /// One connection of the user.
     Connection(ClientId),
     /// A publication to the channel.
@@ -63,23 +66,24 @@ pub enum Detail {
     },
 }
 
-impl Detail {
+impl EventDetail {
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         match self {
             Self::Connection(_) => size_of::<Self>(),
-            Self::Publication { message, .. } => size_of::<Self>() + message.bytes(),
+            Self::Publication { message, .. } => size_of::<Self>() + message.size_bytes(),
         }
     }
 }
 
 /// The events of one epoch that needn't be told any more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PastEvents {
+pub struct EventWatermark {
     /// The epoch.
     pub epoch: Epoch,
     /// The index of the last of them.
-    pub upto: u64,
+    #[serde(rename = "upto")]
+    pub up_to: u64,
     /// How many of them were dropped, because there were too many.
     pub dropped: u64,
     /// How many of the dropped ones the backend knows of.

@@ -17,8 +17,9 @@ pub struct SlotInterest {
 
 impl SlotInterest {
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
-        let present = |c: &ChannelInterest| c.present.iter().map(ClientInfo::bytes).sum::<usize>();
+    pub fn size_bytes(&self) -> usize {
+        let present =
+            |c: &ChannelInterest| c.present.iter().map(ClientInfo::size_bytes).sum::<usize>();
         self.channels.iter().map(|c| c.channel.as_str().len() + present(c)).sum()
     }
 }
@@ -26,7 +27,7 @@ impl SlotInterest {
 /// A place in a gateway's sorted interest in a slot. Behind each channel come the clients that are present in
 /// it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Mark {
+pub struct InterestBound {
     /// The channel.
     pub channel: Channel,
     /// The client; `None` for the channel itself.
@@ -35,19 +36,21 @@ pub struct Mark {
 
 /// A part of a gateway's interest in a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Span {
+pub struct InterestSpan {
     /// It begins behind this mark; `None` = with the first.
-    pub after: Option<Mark>,
+    pub after: Option<InterestBound>,
     /// It ends with this mark; `None` = with the last.
-    pub up_to: Option<Mark>,
+    pub up_to: Option<InterestBound>,
 }
 
-impl Span {
+impl InterestSpan {
     /// Whether a channel (`None`) or a client in it lies in the span.
-    pub fn covers(&self, channel: &Channel, client: Option<ClientId>) -> bool {
-        let place = (channel, client);
-        let begun = self.after.as_ref().is_none_or(|mark| (&mark.channel, mark.client) < place);
-        begun && self.up_to.as_ref().is_none_or(|mark| place <= (&mark.channel, mark.client))
+    pub fn contains(&self, channel: &Channel, client: Option<ClientId>) -> bool {
+        let key = (channel, client);
+        let is_after_start =
+            self.after.as_ref().is_none_or(|bound| (&bound.channel, bound.client) < key);
+        is_after_start
+            && self.up_to.as_ref().is_none_or(|bound| key <= (&bound.channel, bound.client))
     }
 }
 

@@ -19,7 +19,7 @@ pub struct Operation {
     /// The highest epoch of the slot that the sender promised.
     pub epoch: Epoch,
     /// The lowest number that the sender still wants applied.
-    pub lowest: u64,
+    pub lowest_pending: u64,
     /// This operation's number.
     pub number: u64,
     /// The channel; for a change of a user's record, the user's inbox; for values, any.
@@ -27,12 +27,12 @@ pub struct Operation {
     /// The channel's configuration at the sender.
     pub options: ChannelOptions,
     /// The change.
-    pub body: Body,
+    pub body: OperationBody,
 }
 
 /// The change that an operation asks for.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum Body {
+pub enum OperationBody {
     /// Publish to the channel.
     Publish {
         /// The message.
@@ -49,7 +49,8 @@ pub enum Body {
 
     // Version 3.
     /// Show a publication to the subscribers of a channel with history, which keeps only the key.
-    Show {
+    #[serde(rename = "Show")]
+    PublishTransient {
         /// The message.
         message: Arc<Message>,
         /// The idempotency key, as for `Publish`.
@@ -61,14 +62,16 @@ pub enum Body {
     Values(ValueOperation),
 }
 
-impl Body {
+impl OperationBody {
     /// Roughly its bytes.
     pub fn len(&self) -> usize {
         match self {
-            Self::Publish { message, .. } | Self::Show { message, .. } => message.bytes(),
+            Self::Publish { message, .. } | Self::PublishTransient { message, .. } => {
+                message.size_bytes()
+            }
             Self::User(change) => change.len(),
             Self::RemoveHistory => 0,
-            Self::Values(operation) => operation.request.bytes(),
+            Self::Values(operation) => operation.request.size_bytes(),
         }
     }
 
@@ -87,13 +90,13 @@ pub enum Outcome {
         /// Its place.
         position: Option<Position>,
         /// Nodes that are known to hold it, the owner included.
-        copies: u8,
+        replicas: u8,
     },
     /// The user's record was changed or the history was removed, now or before, and `copies` nodes hold the
     /// change.
     Changed {
         /// Nodes that are known to hold it, the owner included.
-        copies: u8,
+        replicas: u8,
     },
     /// Earlier numbers are missing: the gateway must send again from this one.
     Expected(u64),

@@ -22,7 +22,7 @@ pub struct ReplicaSet {
 
 impl ReplicaSet {
     /// Whether it replaces another set.
-    pub fn is_after(&self, other: &Self) -> bool {
+    pub fn supersedes(&self, other: &Self) -> bool {
         (self.epoch, self.number) > (other.epoch, other.number)
     }
 }
@@ -45,7 +45,7 @@ pub struct KnownReplicaSet {
     pub slots: Vec<SlotRange>,
     /// Whether the node has this set or an earlier one from the owner that chose it. If not, it may have forgotten a
     /// later one.
-    pub is_first_hand: bool,
+    pub is_from_owner: bool,
     /// Milliseconds until the last lease ends that the node gave that owner.
-    pub leased_ms: u32,
+    pub lease_remaining_ms: u32,
 }

@@ -64,30 +64,30 @@ pub struct SlotDigest {
 
 /// An owner's comparison of a gateway's interest in a slot with what it has noted of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ComparedSlot {
+pub struct SlotComparison {
     /// The slot.
     pub slot: Slot,
     /// Whether the interest is equal.
     pub equal: bool,
     /// A fingerprint of the ends of the slot's streams and of the state of its users, or
-    /// [`UNASKED`](super::UNASKED).
+    /// [`UNSOLICITED`](super::UNSOLICITED).
     pub tops: u64,
 }
 
 /// An owner's answer to a node that reported its copy of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct KeptSlot {
+pub struct AckedOrphan {
     /// The slot.
     pub slot: Slot,
     /// The fingerprint of the copy, as its holder sent it.
     pub digest: u64,
     /// Whether the holder has a whole copy of the slot. It may lack the latest changes.
-    pub whole: bool,
+    pub is_complete: bool,
 }
 
 /// A whole copy that a follower now holds, as the slot's owner asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct HeldCopy {
+pub struct FollowAck {
     /// The slot.
     pub slot: Slot,
     /// The term of the owner's epoch.

@@ -6,11 +6,11 @@ use smallvec::SmallVec;
 use crate::protocol::ids::Epoch;
 use crate::protocol::message::OperationId;
 use crate::protocol::user::Stamp;
-use crate::protocol::value::{STEP_BYTES, StoredValue, ValueKey, ValueReply};
+use crate::protocol::value::{STEP_OVERHEAD_BYTES, StoredValue, ValueKey, ValueReply};
 
 /// The last change of a key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct ValueCopy {
+pub struct ValueSnapshot {
     /// The key.
     pub key: ValueKey,
     /// When it was made. Of two changes of a key, the later one stands.
@@ -18,7 +18,7 @@ pub struct ValueCopy {
     /// The value; `None` if it was deleted or has ended. For a job, `ttl_ms` is the time for which it is still lent.
     pub value: Option<StoredValue>,
     /// Milliseconds since the value is gone.
-    pub gone_ms: u64,
+    pub deleted_ago_ms: u64,
     /// Whether the change is known to be committed.
     pub committed: bool,
     /// Whether a transaction has written the key together with others, and it wasn't deleted alone since (version 5).
@@ -26,16 +26,18 @@ pub struct ValueCopy {
     pub in_transaction: bool,
 }
 
-impl ValueCopy {
+impl ValueSnapshot {
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
-        self.key.name().len() + self.value.as_ref().map_or(0, |it| it.bytes.len()) + STEP_BYTES
+    pub fn size_bytes(&self) -> usize {
+        self.key.name().len()
+            + self.value.as_ref().map_or(0, |it| it.bytes.len())
+            + STEP_OVERHEAD_BYTES
     }
 }
 
 /// An operation on values that was applied, with its reply.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct ReplyCopy {
+pub struct ReplySnapshot {
     /// The operation.
     pub operation: OperationId,
     /// Its reply; `None` if it isn't sure that the operation counts.
@@ -44,40 +46,40 @@ pub struct ReplyCopy {
     pub ttl_ms: u64,
 }
 
-impl ReplyCopy {
+impl ReplySnapshot {
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
-        self.reply.as_ref().map_or(STEP_BYTES, ValueReply::bytes)
+    pub fn size_bytes(&self) -> usize {
+        self.reply.as_ref().map_or(STEP_OVERHEAD_BYTES, ValueReply::size_bytes)
     }
 }
 
 /// A change of values, or a part of a copy of them.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct ValuesCopy {
+pub struct ValuesSnapshot {
     /// The epoch of the last owner that has worked on these values.
     pub epoch: Epoch,
     /// Keys.
-    pub values: SmallVec<[ValueCopy; 1]>,
+    pub values: SmallVec<[ValueSnapshot; 1]>,
     /// Operations.
-    pub replies: SmallVec<[ReplyCopy; 1]>,
+    pub replies: SmallVec<[ReplySnapshot; 1]>,
 }
 
-impl ValuesCopy {
+impl ValuesSnapshot {
     /// One that has nothing yet.
     pub fn new(epoch: Epoch) -> Self {
         Self { epoch, values: SmallVec::new(), replies: SmallVec::new() }
     }
 
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
-        let replies = self.replies.iter().map(ReplyCopy::bytes);
-        self.values.iter().map(ValueCopy::bytes).chain(replies).sum()
+    pub fn size_bytes(&self) -> usize {
+        let replies = self.replies.iter().map(ReplySnapshot::size_bytes);
+        self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).sum()
     }
 }
 
 /// An old tombstone in a table without a history.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct ForgottenKey {
+pub struct PurgedKey {
     /// The key.
     pub key: ValueKey,
     /// Its last change.

@@ -19,7 +19,7 @@ const LENGTH_BYTES: usize = 2;
 
 /// Something about values is over its limit. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum ValueLimit {
+pub enum ValueLimitError {
     /// The length of a key.
     #[error("the key has {0} bytes; at most {VALUE_KEY_BYTES_MAX} are allowed")]
     Key(usize),
@@ -31,7 +31,7 @@ pub enum ValueLimit {
     Transaction(usize),
     /// The keys of a transaction.
     #[error("the keys lie in several slots; give them the same {{tag}}")]
-    SeveralSlots,
+    CrossSlot,
 }
 
 /// Keys of different spaces have nothing to do with each other.
@@ -51,19 +51,19 @@ pub enum KeySpace {
 #[serde(try_from = "(KeySpace, Bytes)", into = "(KeySpace, Bytes)")]
 pub struct ValueKey {
     space: KeySpace,
-    place: u32,
+    cursor: u32,
     name: Bytes,
 }
 
 impl ValueKey {
     /// Checks a name from outside, and copies it.
-    pub fn new(space: KeySpace, name: &[u8]) -> Result<Self, ValueLimit> {
+    pub fn new(space: KeySpace, name: &[u8]) -> Result<Self, ValueLimitError> {
         Self::try_from((space, Bytes::copy_from_slice(name)))
     }
 
     /// The least key that could stand at a place.
-    pub fn first_at(space: KeySpace, place: u32) -> Self {
-        Self { space, place, name: Bytes::new() }
+    pub fn first_at_cursor(space: KeySpace, cursor: u32) -> Self {
+        Self { space, cursor, name: Bytes::new() }
     }
 
     /// Its space.
@@ -77,18 +77,18 @@ impl ValueKey {
     }
 
     /// A hash that orders the keys of a slot. So a number is enough to say where a listing goes on.
-    pub fn place(&self) -> u32 {
-        self.place
+    pub fn cursor(&self) -> u32 {
+        self.cursor
     }
 
     /// The slot in a cluster of `slots` slots.
     pub fn slot(&self, slots: u16) -> Slot {
-        Slot::of_bytes(self.queue_name().unwrap_or_else(|| tag_of(&self.name)), slots)
+        Slot::for_bytes(self.queue_name().unwrap_or_else(|| hash_tag(&self.name)), slots)
     }
 
     /// The part of its name that gives its slot, unless it is the key of a job.
     pub fn tag(&self) -> &[u8] {
-        tag_of(&self.name)
+        hash_tag(&self.name)
     }
 
     /// The queue, if this is the key of a job.
@@ -102,20 +102,20 @@ impl ValueKey {
     }
 
     fn unchecked(space: KeySpace, name: Bytes) -> Self {
-        let mut key = Self { space, place: 0, name };
+        let mut key = Self { space, cursor: 0, name };
         // The low bits of the hash give the slot, so they are the same for many keys of one slot.
-        key.place = (xxh3_64(key.queue_name().unwrap_or(&key.name)) >> 32) as u32;
+        key.cursor = (xxh3_64(key.queue_name().unwrap_or(&key.name)) >> 32) as u32;
         key
     }
 }
 
 impl TryFrom<(KeySpace, Bytes)> for ValueKey {
-    type Error = ValueLimit;
+    type Error = ValueLimitError;
 
-    fn try_from((space, name): (KeySpace, Bytes)) -> Result<Self, ValueLimit> {
+    fn try_from((space, name): (KeySpace, Bytes)) -> Result<Self, ValueLimitError> {
         let key = Self::unchecked(space, name);
         match key.queue_name().unwrap_or(&key.name).len() {
-            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimit::Key(bytes)),
+            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimitError::Key(bytes)),
             _ => Ok(key),
         }
     }
@@ -134,9 +134,10 @@ impl fmt::Debug for ValueKey {
 }
 
 /// The bytes between the first `{` and the next `}`, if there are any. Otherwise all of the name.
-fn tag_of(name: &[u8]) -> &[u8] {
-    let behind = name.iter().position(|byte| *byte == b'{').map(|at| &name[at + 1..]);
-    let tag = behind.and_then(|rest| Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]));
+fn hash_tag(name: &[u8]) -> &[u8] {
+    let after_brace = name.iter().position(|byte| *byte == b'{').map(|index| &name[index + 1..]);
+    let tag =
+        after_brace.and_then(|rest| Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]));
     tag.filter(|tag| !tag.is_empty()).unwrap_or(name)
 }
 
@@ -147,7 +148,7 @@ pub struct QueueName(Bytes);
 
 impl QueueName {
     /// Checks a name from outside, and copies it.
-    pub fn new(name: &[u8]) -> Result<Self, ValueLimit> {
+    pub fn new(name: &[u8]) -> Result<Self, ValueLimitError> {
         Self::try_from(Bytes::copy_from_slice(name))
     }
 
@@ -158,11 +159,11 @@ impl QueueName {
 
     /// The slot in a cluster of `slots` slots.
     pub fn slot(&self, slots: u16) -> Slot {
-        Slot::of_bytes(&self.0, slots)
+        Slot::for_bytes(&self.0, slots)
     }
 
     /// The key of the job that a change adds. The keys of one queue stand together, in the order of their stamps.
-    pub fn job(&self, Stamp { epoch, index }: Stamp) -> ValueKey {
+    pub fn job_key(&self, Stamp { epoch, index }: Stamp) -> ValueKey {
         let length = (self.0.len() as u16).to_be_bytes();
         let (term, owner) = (epoch.term.to_be_bytes(), { epoch.owner.0 }.to_be_bytes());
         let name = [&length[..], &self.0, &term, &owner, &index.to_be_bytes()].concat();
@@ -170,17 +171,17 @@ impl QueueName {
     }
 
     /// Whether a key is that of one of its jobs.
-    pub fn has(&self, key: &ValueKey) -> bool {
+    pub fn contains(&self, key: &ValueKey) -> bool {
         key.queue_name() == Some(&self.0)
     }
 }
 
 impl TryFrom<Bytes> for QueueName {
-    type Error = ValueLimit;
+    type Error = ValueLimitError;
 
-    fn try_from(name: Bytes) -> Result<Self, ValueLimit> {
+    fn try_from(name: Bytes) -> Result<Self, ValueLimitError> {
         match name.len() {
-            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimit::Key(bytes)),
+            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimitError::Key(bytes)),
             _ => Ok(Self(name)),
         }
     }

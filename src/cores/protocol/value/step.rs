@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::key::ValueKey;
-use super::{LIFESPAN_MS_MAX, STEP_BYTES, VALUE_BYTES_MAX};
+use super::{STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX};
 
 /// A value.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -17,9 +17,10 @@ pub struct StoredValue {
 
 /// When a value ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Lifespan {
+pub enum Ttl {
     /// Never.
-    Endless,
+    #[serde(rename = "Endless")]
+    Infinite,
     /// When the value before it would have ended.
     Unchanged,
     /// In so many milliseconds; 0 = at once.
@@ -39,11 +40,12 @@ pub enum Condition {
     /// The value has these bytes.
     Equals(Bytes),
     /// The milliseconds until the value's end are within these bounds. A value without an end has `u64::MAX`.
-    EndsWithin {
+    #[serde(rename = "EndsWithin")]
+    TtlWithin {
         /// The least.
-        least_ms: u64,
+        min_ms: u64,
         /// The most.
-        most_ms: u64,
+        max_ms: u64,
     },
 }
 
@@ -51,13 +53,15 @@ pub enum Condition {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueEdit {
     /// None: the step only reads.
-    Nothing,
+    #[serde(rename = "Nothing")]
+    ReadOnly,
     /// Replace the value.
-    Set(Bytes, Lifespan),
+    Set(Bytes, Ttl),
     /// Remove the value.
     Delete,
     /// Give the value another end, if there is a value.
-    End(Lifespan),
+    #[serde(rename = "End")]
+    SetTtl(Ttl),
     /// Add to a decimal number of 64 bits. No value counts as 0. The end stays.
     Add(i64),
     /// Add bytes behind the value. No value counts as an empty one. The end stays.
@@ -66,12 +70,12 @@ pub enum ValueEdit {
 
 impl ValueEdit {
     /// The bytes that it brings.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         if let Self::Set(bytes, _) | Self::Append(bytes) = self { bytes.len() } else { 0 }
     }
 
     /// Whether it may make a value, or a longer one.
-    pub fn adds(&self) -> bool {
+    pub fn may_grow(&self) -> bool {
         matches!(self, Self::Set(..) | Self::Add(_) | Self::Append(_))
     }
 }
@@ -82,16 +86,16 @@ pub struct ValueStep {
     /// The key.
     pub key: ValueKey,
     /// The change is made only if this holds.
-    pub when: Condition,
+    pub condition: Condition,
     /// The change.
     pub edit: ValueEdit,
     /// Whether the outcome has the bytes of the value before the step.
-    pub tells: bool,
+    pub return_previous: bool,
 }
 
 /// How a step has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum StepEnd {
+pub enum StepStatus {
     /// The change was made. The number is the sum after `Add`, the length after `Append`, and else 0.
     Done(i64),
     /// The condition didn't hold, or there was no value to delete or to give an end.
@@ -108,121 +112,121 @@ pub enum StepEnd {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StepOutcome {
     /// How it has ended.
-    pub end: StepEnd,
-    /// The value before the step. Its bytes are left out unless the step [`tells`](ValueStep::tells) them.
-    pub before: Option<StoredValue>,
+    pub status: StepStatus,
+    /// The value before the step. Its bytes are left out unless the step [`return_previous`](ValueStep::return_previous) them.
+    pub previous: Option<StoredValue>,
 }
 
 impl StepOutcome {
     /// Whether the change was made.
     pub fn is_done(&self) -> bool {
-        matches!(self.end, StepEnd::Done(_))
+        matches!(self.status, StepStatus::Done(_))
     }
 }
 
 impl ValueStep {
     /// A step without a condition.
     pub fn new(key: ValueKey, edit: ValueEdit) -> Self {
-        Self { key, when: Condition::Always, edit, tells: false }
+        Self { key, condition: Condition::Always, edit, return_previous: false }
     }
 
     /// The same with a condition.
     #[must_use]
-    pub fn only_if(self, when: Condition) -> Self {
-        Self { when, ..self }
+    pub fn only_if(self, condition: Condition) -> Self {
+        Self { condition, ..self }
     }
 
     /// The same, and its outcome has the bytes of the value before it.
     #[must_use]
-    pub fn telling(self) -> Self {
-        Self { tells: true, ..self }
+    pub fn returning_previous(self) -> Self {
+        Self { return_previous: true, ..self }
     }
 
     /// Roughly its bytes.
-    pub fn bytes(&self) -> usize {
-        let compared = if let Condition::Equals(bytes) = &self.when { bytes.len() } else { 0 };
-        self.key.name().len() + compared + self.edit.bytes() + STEP_BYTES
+    pub fn size_bytes(&self) -> usize {
+        let compared = if let Condition::Equals(bytes) = &self.condition { bytes.len() } else { 0 };
+        self.key.name().len() + compared + self.edit.size_bytes() + STEP_OVERHEAD_BYTES
     }
 
     /// Whether it is meant to change its value.
     pub fn writes(&self) -> bool {
-        self.edit != ValueEdit::Nothing
+        self.edit != ValueEdit::ReadOnly
     }
 
     /// Runs the step on a value. The value was written if the step [`writes`](Self::writes) and is done.
     pub fn run(&self, value: &mut Option<StoredValue>) -> StepOutcome {
-        let before = value.as_ref().map(|it| StoredValue {
-            bytes: if self.tells { it.bytes.clone() } else { Bytes::new() },
+        let previous = value.as_ref().map(|it| StoredValue {
+            bytes: if self.return_previous { it.bytes.clone() } else { Bytes::new() },
             ttl_ms: it.ttl_ms,
         });
-        let end = match self.when.holds(value.as_ref()) {
-            true => self.edit.make(value),
-            false => StepEnd::Skipped,
+        let status = match self.condition.is_met(value.as_ref()) {
+            true => self.edit.apply(value),
+            false => StepStatus::Skipped,
         };
         value.take_if(|value| value.ttl_ms == Some(0));
-        StepOutcome { end, before }
+        StepOutcome { status, previous }
     }
 }
 
 impl Condition {
-    fn holds(&self, value: Option<&StoredValue>) -> bool {
+    fn is_met(&self, value: Option<&StoredValue>) -> bool {
         match self {
             Self::Always => true,
             Self::Absent => value.is_none(),
             Self::Present => value.is_some(),
             Self::Equals(bytes) => value.is_some_and(|value| value.bytes == *bytes),
-            Self::EndsWithin { least_ms, most_ms } => value.is_some_and(|value| {
-                (*least_ms..=*most_ms).contains(&value.ttl_ms.unwrap_or(u64::MAX))
+            Self::TtlWithin { min_ms, max_ms } => value.is_some_and(|value| {
+                (*min_ms..=*max_ms).contains(&value.ttl_ms.unwrap_or(u64::MAX))
             }),
         }
     }
 }
 
-impl Lifespan {
-    fn after(self, before: Option<u64>) -> Option<u64> {
+impl Ttl {
+    fn resolve(self, previous: Option<u64>) -> Option<u64> {
         match self {
-            Self::Endless => None,
-            Self::Unchanged => before,
-            Self::Ms(ms) => Some(ms.min(LIFESPAN_MS_MAX)),
+            Self::Infinite => None,
+            Self::Unchanged => previous,
+            Self::Ms(ms) => Some(ms.min(VALUE_TTL_MS_MAX)),
         }
     }
 }
 
 impl ValueEdit {
-    fn make(&self, value: &mut Option<StoredValue>) -> StepEnd {
+    fn apply(&self, value: &mut Option<StoredValue>) -> StepStatus {
         let ttl_ms = value.as_ref().and_then(|value| value.ttl_ms);
-        let before = value.as_ref().map(|value| &value.bytes);
-        let (bytes, lifespan, number) = match (self, before) {
-            (Self::Nothing, _) => return StepEnd::Done(0),
-            (Self::Delete | Self::End(_), None) => return StepEnd::Skipped,
-            (Self::Delete, Some(_)) => (Bytes::new(), Lifespan::Ms(0), 0),
-            (Self::End(lifespan), Some(bytes)) | (Self::Set(bytes, lifespan), _) => {
-                (bytes.clone(), *lifespan, 0)
+        let previous = value.as_ref().map(|value| &value.bytes);
+        let (bytes, ttl, number) = match (self, previous) {
+            (Self::ReadOnly, _) => return StepStatus::Done(0),
+            (Self::Delete | Self::SetTtl(_), None) => return StepStatus::Skipped,
+            (Self::Delete, Some(_)) => (Bytes::new(), Ttl::Ms(0), 0),
+            (Self::SetTtl(ttl), Some(bytes)) | (Self::Set(bytes, ttl), _) => {
+                (bytes.clone(), *ttl, 0)
             }
-            (Self::Add(more), _) => {
-                let Some(number) = before.map_or(Some(0), |bytes| number_of(bytes)) else {
-                    return StepEnd::NotANumber;
+            (Self::Add(operand), _) => {
+                let Some(number) = previous.map_or(Some(0), |bytes| parse_integer(bytes)) else {
+                    return StepStatus::NotANumber;
                 };
-                let Some(sum) = number.checked_add(*more) else { return StepEnd::Overflow };
-                (sum.to_string().into(), Lifespan::Unchanged, sum)
+                let Some(sum) = number.checked_add(*operand) else { return StepStatus::Overflow };
+                (sum.to_string().into(), Ttl::Unchanged, sum)
             }
-            (Self::Append(more), _) => {
-                let before = before.map_or(&[][..], |bytes| bytes);
-                let length = before.len() + more.len();
+            (Self::Append(operand), _) => {
+                let previous = previous.map_or(&[][..], |bytes| bytes);
+                let length = previous.len() + operand.len();
                 if length > VALUE_BYTES_MAX {
-                    return StepEnd::TooLong;
+                    return StepStatus::TooLong;
                 }
-                ([before, more].concat().into(), Lifespan::Unchanged, length as i64)
+                ([previous, operand].concat().into(), Ttl::Unchanged, length as i64)
             }
         };
-        *value = Some(StoredValue { bytes, ttl_ms: lifespan.after(ttl_ms) });
-        StepEnd::Done(number)
+        *value = Some(StoredValue { bytes, ttl_ms: ttl.resolve(ttl_ms) });
+        StepStatus::Done(number)
     }
 }
 
 /// Reads a number that is written in the shortest way: without a plus sign, spaces or leading zeros.
-fn number_of(bytes: &[u8]) -> Option<i64> {
+fn parse_integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
-    let is_plain = bytes == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
-    str::from_utf8(bytes).ok().filter(|_| is_plain)?.parse().ok()
+    let is_canonical = bytes == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
+    str::from_utf8(bytes).ok().filter(|_| is_canonical)?.parse().ok()
 }

@@ -2,13 +2,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::ownership::audience::PRESENT_MAX;
+use crate::ownership::subscribers::PRESENCE_CLIENTS_MAX;
 use crate::protocol::ids::ClientId;
 use crate::protocol::message::ClientInfo;
 use crate::small_map::SmallMap;
 
 /// Changes that may come before an answer of the owner. With more, the shard asks again.
-const CHANGES_MAX: usize = 2 * PRESENT_MAX;
+const CHANGES_MAX: usize = 2 * PRESENCE_CLIENTS_MAX;
 /// Bytes that a user or a change takes, beside what its client tells of itself. Trees and vectors are at least half full.
 const USER_BYTES: usize = 2 * size_of::<(Arc<str>, PresentUser)>();
 /// Bytes that each client of a user takes.
@@ -18,7 +18,7 @@ const CLIENT_BYTES: usize = 2 * size_of::<ClientId>();
 #[derive(Debug, Clone)]
 pub(in crate::gateway::shard) struct MemberChange {
     pub(in crate::gateway::shard) info: ClientInfo,
-    pub(in crate::gateway::shard) is_here: bool,
+    pub(in crate::gateway::shard) is_join: bool,
 }
 
 /// See the module.
@@ -30,9 +30,9 @@ pub(super) struct MemberList {
     /// The bytes that users, clients and `changes` take.
     pub(super) bytes: usize,
     /// Whether the first answer of the owner is there.
-    pub(super) is_known: bool,
+    pub(super) is_loaded: bool,
     /// The number of the question for the whole list, while it waits for its answer.
-    pub(super) question: Option<u64>,
+    pub(super) pending_query: Option<u64>,
     /// The clients that came or left since that question.
     changes: Vec<MemberChange>,
 }
@@ -52,47 +52,47 @@ impl MemberList {
 
     /// Notes that a client came or left. Returns whether subscribers are to be told: a user came with this client, or has
     /// left with it.
-    pub(super) fn note(&mut self, info: &ClientInfo, is_here: bool) -> bool {
-        if self.question.is_some() {
-            self.bytes += weight(info);
-            self.changes.push(MemberChange { info: info.clone(), is_here });
+    pub(super) fn record_change(&mut self, info: &ClientInfo, is_join: bool) -> bool {
+        if self.pending_query.is_some() {
+            self.bytes += entry_bytes(info);
+            self.changes.push(MemberChange { info: info.clone(), is_join });
         }
         if self.changes.len() > CHANGES_MAX {
-            self.end_question();
+            self.finish_query();
         }
-        self.is_known && self.apply(info, is_here)
+        self.is_loaded && self.apply(info, is_join)
     }
 
     /// Waits for no answer any more. Returns the changes since the question.
-    pub(super) fn end_question(&mut self) -> Vec<MemberChange> {
+    pub(super) fn finish_query(&mut self) -> Vec<MemberChange> {
         let changes = std::mem::take(&mut self.changes);
-        self.bytes -= changes.iter().map(|change| weight(&change.info)).sum::<usize>();
-        self.question = None;
+        self.bytes -= changes.iter().map(|change| entry_bytes(&change.info)).sum::<usize>();
+        self.pending_query = None;
         changes
     }
 
     /// Takes the owner's answer. Returns the users who came or left without a word, as far as subscribers don't know it.
-    pub(super) fn take(&mut self, present: &[ClientInfo]) -> Vec<MemberChange> {
-        let (before, changes) = (std::mem::take(&mut self.users), self.end_question());
+    pub(super) fn sync(&mut self, present: &[ClientInfo]) -> Vec<MemberChange> {
+        let (before, changes) = (std::mem::take(&mut self.users), self.finish_query());
         (self.clients, self.bytes) = (0, 0);
         for info in present {
             self.add(info);
         }
-        for MemberChange { info, is_here } in changes {
-            self.apply(&info, is_here);
+        for MemberChange { info, is_join } in changes {
+            self.apply(&info, is_join);
         }
-        if !std::mem::replace(&mut self.is_known, true) {
+        if !std::mem::replace(&mut self.is_loaded, true) {
             return Vec::new();
         }
         let left = before.values().filter(|it| !self.users.contains_key(&it.info.user));
-        let came = self.users.values().filter(|it| !before.contains_key(&it.info.user));
+        let joined = self.users.values().filter(|it| !before.contains_key(&it.info.user));
         let change =
-            |is_here| move |it: &PresentUser| MemberChange { info: it.info.clone(), is_here };
-        left.map(change(false)).chain(came.map(change(true))).collect()
+            |is_join| move |it: &PresentUser| MemberChange { info: it.info.clone(), is_join };
+        left.map(change(false)).chain(joined.map(change(true))).collect()
     }
 
-    fn apply(&mut self, info: &ClientInfo, is_here: bool) -> bool {
-        match is_here {
+    fn apply(&mut self, info: &ClientInfo, is_join: bool) -> bool {
+        match is_join {
             true => self.add(info),
             false => self.remove(info),
         }
@@ -105,7 +105,7 @@ impl MemberList {
         let is_new = user.clients.is_empty();
         if user.clients.insert(info.client, ()).is_none() {
             self.clients += 1;
-            self.bytes += CLIENT_BYTES + if is_new { weight(info) } else { 0 };
+            self.bytes += CLIENT_BYTES + if is_new { entry_bytes(info) } else { 0 };
         }
         is_new
     }
@@ -120,14 +120,14 @@ impl MemberList {
         if !user.clients.is_empty() {
             return false;
         }
-        self.bytes -= weight(&user.info);
+        self.bytes -= entry_bytes(&user.info);
         self.users.remove(&info.user);
         true
     }
 }
 
-fn weight(info: &ClientInfo) -> usize {
-    info.bytes() + USER_BYTES
+fn entry_bytes(info: &ClientInfo) -> usize {
+    info.size_bytes() + USER_BYTES
 }
 
 #[cfg(test)]

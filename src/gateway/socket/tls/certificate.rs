@@ -12,7 +12,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
 use thiserror::Error;
 
-use crate::peers::identity::{CertFault, Date, Reminder, Trouble, Validity, ending};
+use crate::peers::identity::{
+    CertError, CertWarning, Date, Validity, WarningThrottle, expiring_soon,
+};
 use crate::protocol::time::WallClock;
 
 /// The protocol that follows the handshake: WebSocket begins as HTTP/1.1.
@@ -38,16 +40,16 @@ pub enum CertificateError {
     Key(String),
     /// Clients would refuse the certificate.
     #[error("the certificate {0}")]
-    Unfit(CertFault),
+    Invalid(CertError),
 }
 
 /// See the module.
 pub struct Certificate {
-    current: ArcSwap<Current>,
+    current: ArcSwap<LoadedCertificate>,
     clock: WallClock,
 }
 
-struct Current {
+struct LoadedCertificate {
     config: Arc<ServerConfig>,
     pem: Pem,
     validity: Vec<Validity>,
@@ -56,7 +58,7 @@ struct Current {
 impl Certificate {
     /// Reads the certificate. One that has ended is taken, too: it may be renewed soon.
     pub fn new(pem: Pem, clock: WallClock) -> Result<Self, CertificateError> {
-        Ok(Self { current: ArcSwap::from_pointee(Current::read(pem)?), clock })
+        Ok(Self { current: ArcSwap::from_pointee(LoadedCertificate::load(pem)?), clock })
     }
 
     /// Shows the certificate in these files to new clients from now on, and returns its last moment; `None` if it
@@ -66,11 +68,11 @@ impl Certificate {
         if before.pem == pem {
             return Ok(None);
         }
-        let next = Current::read(pem)?;
-        if let (Err(fault), Ok(())) = (next.check(now), before.check(now)) {
-            return Err(CertificateError::Unfit(fault));
+        let next = LoadedCertificate::load(pem)?;
+        if let (Err(problem), Ok(())) = (next.check(now), before.check(now)) {
+            return Err(CertificateError::Invalid(problem));
         }
-        let until = next.validity.first().map_or(Date(0), |own| own.until);
+        let until = next.validity.first().map_or(Date(0), |leaf| leaf.not_after);
         self.current.store(Arc::new(next));
         Ok(Some(until))
     }
@@ -78,22 +80,24 @@ impl Certificate {
     /// The certificates that clients get, each with the seconds until its end. They are negative after it.
     pub fn seconds_left(&self) -> Vec<(&'static str, i64)> {
         let (current, now) = (self.current.load(), (self.clock)());
-        let left = |validity: &Validity| (validity.certificate, validity.seconds_left(now));
-        current.validity.iter().map(left).collect()
+        let seconds_left = |validity: &Validity| (validity.certificate, validity.seconds_left(now));
+        current.validity.iter().map(seconds_left).collect()
     }
 
     /// Warns in the log, once a day, if clients refuse the certificate or if it ends soon.
-    pub fn remind(&self, reminder: &mut Reminder) {
+    pub fn warn_about_expiry(&self, reminder: &mut WarningThrottle) {
         let (current, now) = (self.current.load(), (self.clock)());
-        let (unfit, ending) = (current.check(now).err(), ending(&current.validity, now));
-        let soon = ending.map(|_| Trouble::Ending);
-        if !reminder.due(unfit.as_ref().map(|_| Trouble::Unfit).or(soon), now) {
+        let (invalid, ending) = (current.check(now).err(), expiring_soon(&current.validity, now));
+        let expires_soon = ending.map(|_| CertWarning::Expiring);
+        if !reminder
+            .should_warn(invalid.as_ref().map(|_| CertWarning::Invalid).or(expires_soon), now)
+        {
             return;
         }
-        if let Some(fault) = unfit {
-            let error = CertificateError::Unfit(fault);
+        if let Some(problem) = invalid {
+            let error = CertificateError::Invalid(problem);
             tracing::error!(%error, "client_certificate.unfit");
-        } else if let Some(Validity { certificate, until, .. }) = ending {
+        } else if let Some(Validity { certificate, not_after: until, .. }) = ending {
             tracing::warn!(certificate, %until, "client_certificate.ending");
         }
     }
@@ -104,15 +108,15 @@ impl Certificate {
     }
 }
 
-impl Current {
-    fn read(pem: Pem) -> Result<Self, CertificateError> {
+impl LoadedCertificate {
+    fn load(pem: Pem) -> Result<Self, CertificateError> {
         let cert = |cause: &dyn fmt::Display| CertificateError::Cert(cause.to_string());
         let chain = CertificateDer::pem_slice_iter(&pem.cert).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|error| cert(&error))?;
         if chain.is_empty() {
             return Err(cert(&"no certificate is in the file"));
         }
-        let validity = Validity::of_chain(&chain);
+        let validity = Validity::from_chain(&chain);
         let config = config(chain, read_key(&pem.key)?).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 CertificateError::Key("this is not the key of the first certificate".to_owned())
@@ -124,12 +128,12 @@ impl Current {
     }
 
     /// Checks the dates as a client would. The authorities that clients trust aren't known here.
-    fn check(&self, now: Duration) -> Result<(), CertFault> {
+    fn check(&self, now: Duration) -> Result<(), CertError> {
         let now = Date(now.as_secs());
-        for Validity { from, until, .. } in &self.validity {
+        for Validity { not_before: from, not_after: until, .. } in &self.validity {
             match () {
-                () if *from > now => return Err(CertFault::Early(*from)),
-                () if *until < now => return Err(CertFault::Expired(*until)),
+                () if *from > now => return Err(CertError::NotYetValid(*from)),
+                () if *until < now => return Err(CertError::Expired(*until)),
                 () => {}
             }
         }
@@ -138,14 +142,14 @@ impl Current {
 }
 
 fn read_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, CertificateError> {
-    let wrong = |cause: &str| Err(CertificateError::Key(cause.to_owned()));
+    let key_error = |cause: &str| Err(CertificateError::Key(cause.to_owned()));
     match PrivateKeyDer::from_pem_slice(pem) {
         Ok(key) => Ok(key),
-        Err(_) if pem.windows(9).any(|text| text == b"ENCRYPTED") => wrong(
+        Err(_) if pem.windows(9).any(|window| window == b"ENCRYPTED") => key_error(
             "the key has a password: write one without it, by `openssl pkey -in OLD -out NEW`",
         ),
-        Err(rustls::pki_types::pem::Error::NoItemsFound) => wrong("no key is in the file"),
-        Err(error) => wrong(&error.to_string()),
+        Err(rustls::pki_types::pem::Error::NoItemsFound) => key_error("no key is in the file"),
+        Err(error) => key_error(&error.to_string()),
     }
 }
 

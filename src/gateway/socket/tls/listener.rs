@@ -11,12 +11,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 
-use super::{Certificate, Noted, TlsSocket, TlsTransport};
+use super::{Certificate, TlsErrorCell, TlsSocket, TlsTransport};
 use crate::gateway::socket::{Listener, PlainStream, Socket};
 
 /// Clients for which the node signs at the same time. A signature may take a millisecond. If thousands come at once,
 /// the tasks that keep the node in its cluster must have their turns in between.
-const SIGNING_MAX: usize = 4;
+const CONCURRENT_SIGNATURES_MAX: usize = 4;
 
 /// Accepts clients over TCP, and speaks TLS with them.
 #[derive(Debug)]
@@ -24,13 +24,17 @@ pub struct TlsListener {
     tcp: TcpListener,
     /// `None` on the listener for operators, which speaks HTTP without TLS.
     certificate: Option<Arc<Certificate>>,
-    turns: Arc<Semaphore>,
+    signing_permits: Arc<Semaphore>,
 }
 
 impl TlsListener {
     /// Speaks TLS if there is a certificate.
     pub fn new(tcp: TcpListener, certificate: Option<Arc<Certificate>>) -> Self {
-        Self { tcp, certificate, turns: Arc::new(Semaphore::new(SIGNING_MAX)) }
+        Self {
+            tcp,
+            certificate,
+            signing_permits: Arc::new(Semaphore::new(CONCURRENT_SIGNATURES_MAX)),
+        }
     }
 }
 
@@ -40,29 +44,29 @@ pub enum TlsStream {
     /// On the listener for operators.
     Plain(PlainStream),
     /// On the one for clients.
-    Tls(TlsSocket<TcpStream>, Opening),
+    Tls(TlsSocket<TcpStream>, HandshakeGate),
 }
 
 /// The beginning of a TLS stream.
 #[derive(Debug)]
-pub struct Opening {
+pub struct HandshakeGate {
     /// Lets the client wait for its turn before the node signs for it.
-    turns: Option<PollSemaphore>,
-    noted: Noted,
+    signing_permits: Option<PollSemaphore>,
+    tls_error: TlsErrorCell,
 }
 
-impl Opening {
+impl HandshakeGate {
     /// Waits until the client has begun its handshake and has its turn, which lasts until the result is dropped.
-    fn poll_turn<S: Socket>(
+    fn poll_permit<S: Socket>(
         &mut self,
         io: &TlsSocket<S>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<Option<OwnedSemaphorePermit>>> {
-        let Some(turns) = &mut self.turns else { return Poll::Ready(Ok(None)) };
+        let Some(signing_permits) = &mut self.signing_permits else { return Poll::Ready(Ok(None)) };
         ready!(io.poll_readable(context))?;
-        let turn = ready!(turns.poll_acquire(context));
-        self.turns = None;
-        Poll::Ready(Ok(turn))
+        let permit = ready!(signing_permits.poll_acquire(context));
+        self.signing_permits = None;
+        Poll::Ready(Ok(permit))
     }
 }
 
@@ -74,9 +78,9 @@ impl Listener for TlsListener {
         let (io, from) = Listener::accept(&mut self.tcp).await?;
         let io = match &self.certificate {
             Some(certificate) => {
-                let turns = Some(PollSemaphore::new(self.turns.clone()));
-                let opening = Opening { turns, noted: Noted::default() };
-                TlsStream::Tls(TlsSocket::new(io.into_inner(), certificate.config())?, opening)
+                let signing_permits = Some(PollSemaphore::new(self.signing_permits.clone()));
+                let gate = HandshakeGate { signing_permits, tls_error: TlsErrorCell::default() };
+                TlsStream::Tls(TlsSocket::new(io.into_inner(), certificate.config())?, gate)
             }
             None => TlsStream::Plain(io),
         };
@@ -91,10 +95,10 @@ impl Listener for TlsListener {
         }
     }
 
-    fn noted(io: &TlsStream) -> Noted {
+    fn tls_error(io: &TlsStream) -> TlsErrorCell {
         match io {
-            TlsStream::Plain(io) => io.noted.clone(),
-            TlsStream::Tls(_, opening) => opening.noted.clone(),
+            TlsStream::Plain(io) => io.tls_error.clone(),
+            TlsStream::Tls(_, gate) => gate.tls_error.clone(),
         }
     }
 
@@ -117,14 +121,14 @@ impl AsyncRead for TlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Plain(io) => Pin::new(io).poll_read(context, into),
-            Self::Tls(io, opening) => {
-                let _turn = ready!(opening.poll_turn(io, context))?;
-                let read = ready!(Pin::new(io).poll_read(context, into));
-                Poll::Ready(read.inspect_err(|error| opening.noted.look(error)))
+            Self::Plain(io) => Pin::new(io).poll_read(context, buf),
+            Self::Tls(io, gate) => {
+                let _permit = ready!(gate.poll_permit(io, context))?;
+                let read = ready!(Pin::new(io).poll_read(context, buf));
+                Poll::Ready(read.inspect_err(|error| gate.tls_error.record(error)))
             }
         }
     }

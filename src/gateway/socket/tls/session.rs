@@ -19,24 +19,24 @@ pub(super) struct TlsSession {
     /// The beginning of what the client sent, if the rest is still to come.
     pub(super) partial: Vec<u8>,
     /// Payload that the last reader had no room for.
-    opened: Vec<u8>,
+    plaintext: Vec<u8>,
     /// Whether the client sends nothing more.
-    pub(super) ended: bool,
+    pub(super) peer_closed: bool,
 }
 
 /// Content that the node has to send as soon as it may.
 #[derive(Clone, Copy)]
-pub(super) enum Say<'a> {
+pub(super) enum Output<'a> {
     Nothing,
     Data(&'a [u8]),
     /// That nothing more comes.
-    End,
+    CloseNotify,
 }
 
 impl TlsSession {
     pub(super) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
         let tls = UnbufferedServerConnection::new(config)?;
-        Ok(Self { tls, partial: Vec::new(), opened: Vec::new(), ended: false })
+        Ok(Self { tls, partial: Vec::new(), plaintext: Vec::new(), peer_closed: false })
     }
 
     pub(super) fn is_handshaking(&self) -> bool {
@@ -44,105 +44,111 @@ impl TlsSession {
     }
 
     /// Whether payload waits for a reader.
-    pub(super) fn has_opened(&self) -> bool {
-        !self.opened.is_empty()
+    pub(super) fn has_plaintext(&self) -> bool {
+        !self.plaintext.is_empty()
     }
 
     /// Bytes of memory beside the keys.
     #[cfg(test)]
-    pub(super) fn held(&self) -> usize {
-        self.partial.capacity() + self.opened.capacity()
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.partial.capacity() + self.plaintext.capacity()
     }
 
     /// Hands over payload that waits.
-    pub(super) fn take_opened(&mut self, into: &mut [u8]) -> usize {
-        let taken = self.opened.len().min(into.len());
-        into[..taken].copy_from_slice(&self.opened[..taken]);
-        self.opened.drain(..taken);
-        if self.opened.is_empty() {
-            self.opened = Vec::new();
+    pub(super) fn take_plaintext(&mut self, buf: &mut [u8]) -> usize {
+        let taken = self.plaintext.len().min(buf.len());
+        buf[..taken].copy_from_slice(&self.plaintext[..taken]);
+        self.plaintext.drain(..taken);
+        if self.plaintext.is_empty() {
+            self.plaintext = Vec::new();
         }
         taken
     }
 
-    /// Opens what arrived, of which the first bytes are `partial`, and returns how much payload is in `into`.
-    /// Answers of the handshake go behind `sealed`, and after an error, the alert that tells the client.
-    pub(super) fn open(
+    /// Opens what arrived, of which the first bytes are `partial`, and returns how much payload is in `buf`.
+    /// Answers of the handshake go behind `outgoing`, and after an error, the alert that tells the client.
+    pub(super) fn decrypt(
         &mut self,
-        arrived: &mut [u8],
-        into: &mut [u8],
-        sealed: &mut Vec<u8>,
+        incoming: &mut [u8],
+        buf: &mut [u8],
+        outgoing: &mut Vec<u8>,
     ) -> Result<usize, rustls::Error> {
-        let (used, opened) = self.process(arrived, into, Say::Nothing, sealed)?;
-        self.partial = arrived[used..].to_vec();
-        Ok(opened)
+        let (used, decrypted) = self.process(incoming, buf, Output::Nothing, outgoing)?;
+        self.partial = incoming[used..].to_vec();
+        Ok(decrypted)
     }
 
-    /// Seals what the node says, behind `sealed`.
-    pub(super) fn seal(&mut self, say: Say<'_>, sealed: &mut Vec<u8>) -> Result<(), rustls::Error> {
+    /// Seals what the node says, behind `outgoing`.
+    pub(super) fn encrypt(
+        &mut self,
+        output: Output<'_>,
+        outgoing: &mut Vec<u8>,
+    ) -> Result<(), rustls::Error> {
         // The state refers to these bytes, so it must see them each time.
         let mut partial = std::mem::take(&mut self.partial);
-        let (used, _) = self.process(&mut partial, &mut [], say, sealed)?;
+        let (used, _) = self.process(&mut partial, &mut [], output, outgoing)?;
         partial.drain(..used);
         self.partial = partial;
         Ok(())
     }
 
-    /// Returns how many bytes of `arrived` it used, and how many of `into` it filled.
+    /// Returns how many bytes of `incoming` it used, and how many of `buf` it filled.
     fn process(
         &mut self,
-        arrived: &mut [u8],
-        into: &mut [u8],
-        say: Say<'_>,
-        sealed: &mut Vec<u8>,
+        incoming: &mut [u8],
+        buf: &mut [u8],
+        output: Output<'_>,
+        outgoing: &mut Vec<u8>,
     ) -> Result<(usize, usize), rustls::Error> {
         let (mut used, mut filled) = (0, 0);
         loop {
             let UnbufferedStatus { discard, state, .. } =
-                self.tls.process_tls_records(&mut arrived[used..]);
+                self.tls.process_tls_records(&mut incoming[used..]);
             let mut discard = discard;
             match state {
                 Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                     while let Some(record) = traffic.next_record() {
                         let AppDataRecord { discard: more, payload, .. } = record?;
                         discard += more;
-                        let (fits, rest) = payload.split_at(payload.len().min(into.len() - filled));
-                        into[filled..filled + fits.len()].copy_from_slice(fits);
-                        filled += fits.len();
-                        self.opened.extend_from_slice(rest);
+                        let (head, rest) = payload.split_at(payload.len().min(buf.len() - filled));
+                        buf[filled..filled + head.len()].copy_from_slice(head);
+                        filled += head.len();
+                        self.plaintext.extend_from_slice(rest);
                     }
                 }
                 Ok(ConnectionState::EncodeTlsData(mut data)) => {
-                    append(sealed, 0, |room| data.encode(room).map_err(NotWritten::of_encoding))?;
+                    append(outgoing, 0, |space| {
+                        data.encode(space).map_err(WriteError::from_encode)
+                    })?;
                 }
                 // The caller sends what is sealed, in this order.
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
-                Ok(ConnectionState::PeerClosed) => self.ended = true,
+                Ok(ConnectionState::PeerClosed) => self.peer_closed = true,
                 Ok(ConnectionState::WriteTraffic(mut traffic)) => {
-                    match say {
-                        Say::Nothing => {}
-                        Say::Data(data) => {
-                            let likely = data.len() + RECORD_OVERHEAD_BYTES;
-                            append(sealed, likely, |room| {
-                                traffic.encrypt(data, room).map_err(NotWritten::of_sealing)
+                    match output {
+                        Output::Nothing => {}
+                        Output::Data(data) => {
+                            let expected_len = data.len() + RECORD_OVERHEAD_BYTES;
+                            append(outgoing, expected_len, |space| {
+                                traffic.encrypt(data, space).map_err(WriteError::from_encrypt)
                             })?;
                         }
-                        Say::End => append(sealed, RECORD_OVERHEAD_BYTES, |room| {
-                            traffic.queue_close_notify(room).map_err(NotWritten::of_sealing)
+                        Output::CloseNotify => append(outgoing, RECORD_OVERHEAD_BYTES, |space| {
+                            traffic.queue_close_notify(space).map_err(WriteError::from_encrypt)
                         })?,
                     }
                     return Ok((used + discard, filled));
                 }
-                Ok(_) if matches!(say, Say::Data(_)) => {
+                Ok(_) if matches!(output, Output::Data(_)) => {
                     return Err(rustls::Error::HandshakeNotComplete);
                 }
                 Ok(_) => return Ok((used + discard, filled)),
                 Err(error) => {
-                    let rest = &mut arrived[used + discard..];
+                    let rest = &mut incoming[used + discard..];
                     let alert = self.tls.process_tls_records(rest).state;
                     if let Ok(ConnectionState::EncodeTlsData(mut alert)) = alert {
-                        append(sealed, 0, |room| {
-                            alert.encode(room).map_err(NotWritten::of_encoding)
+                        append(outgoing, 0, |space| {
+                            alert.encode(space).map_err(WriteError::from_encode)
                         })?;
                     }
                     return Err(error);
@@ -155,55 +161,55 @@ impl TlsSession {
 
 impl fmt::Debug for TlsSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TlsSession").field("ended", &self.ended).finish_non_exhaustive()
+        f.debug_struct("TlsSession").field("ended", &self.peer_closed).finish_non_exhaustive()
     }
 }
 
 /// Why nothing was written behind the sealed records.
-enum NotWritten {
+enum WriteError {
     /// So much room is needed.
-    Needed(usize),
+    BufferTooSmall(usize),
     /// The keys are used up.
-    Exhausted,
+    KeysExhausted,
 }
 
-impl NotWritten {
-    fn of_encoding(error: EncodeError) -> Self {
+impl WriteError {
+    fn from_encode(error: EncodeError) -> Self {
         match error {
             EncodeError::InsufficientSize(InsufficientSizeError { required_size, .. }) => {
-                Self::Needed(required_size)
+                Self::BufferTooSmall(required_size)
             }
-            EncodeError::AlreadyEncoded => Self::Needed(0),
+            EncodeError::AlreadyEncoded => Self::BufferTooSmall(0),
         }
     }
 
-    fn of_sealing(error: EncryptError) -> Self {
+    fn from_encrypt(error: EncryptError) -> Self {
         match error {
             EncryptError::InsufficientSize(InsufficientSizeError { required_size, .. }) => {
-                Self::Needed(required_size)
+                Self::BufferTooSmall(required_size)
             }
-            EncryptError::EncryptExhausted => Self::Exhausted,
+            EncryptError::EncryptExhausted => Self::KeysExhausted,
         }
     }
 }
 
 /// Lets `write` put bytes behind those that are there, and gives it as much room as it asks for.
 fn append(
-    sealed: &mut Vec<u8>,
-    mut room: usize,
-    mut write: impl FnMut(&mut [u8]) -> Result<usize, NotWritten>,
+    outgoing: &mut Vec<u8>,
+    mut capacity: usize,
+    mut write: impl FnMut(&mut [u8]) -> Result<usize, WriteError>,
 ) -> Result<(), rustls::Error> {
-    let begin = sealed.len();
+    let start = outgoing.len();
     loop {
-        sealed.resize(begin + room, 0);
-        match write(&mut sealed[begin..]) {
+        outgoing.resize(start + capacity, 0);
+        match write(&mut outgoing[start..]) {
             Ok(written) => {
-                sealed.truncate(begin + written);
+                outgoing.truncate(start + written);
                 return Ok(());
             }
-            Err(NotWritten::Needed(more)) if more > room => room = more,
+            Err(WriteError::BufferTooSmall(more)) if more > capacity => capacity = more,
             Err(_) => {
-                sealed.truncate(begin);
+                outgoing.truncate(start);
                 return Err(rustls::Error::EncryptError);
             }
         }

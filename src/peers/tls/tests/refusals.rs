@@ -2,117 +2,117 @@
 use rcgen::{BasicConstraints, IsCa};
 
 use super::*;
-use crate::identity::Reminder;
+use crate::identity::WarningThrottle;
 
 /// Lets `dialler` dial `other`, and waits until each has logged a refusal with this text: one refuses, the
 /// other learns it from the alert.
-async fn both_log(log: &Log, dialler: &mut Node, other: &Node, text: &str) {
+async fn expect_both_to_log(log: &Log, dialler: &mut Node, other: &Node, text: &str) {
     dialler.dial(other);
-    dialler.refused().await;
+    dialler.wait_for_refusal().await;
     for by_us in ["by_us=true", "by_us=false"] {
-        log.line(&["link.refused", by_us, text]).await;
+        log.wait_for_line(&["link.refused", by_us, text]).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_date_of_a_certificate_is_named_whichever_node_dials() {
-    let (secret, authority) = (Secret::generate(), Authority::new("root"));
+async fn the_validity_date_is_logged_whichever_node_dials() {
+    let (secret, ca) = (Secret::generate(), TestCa::new("root"));
     TODAY.set(20_000);
-    let good = authority.files(19_990..20_010);
+    let good = ca.files(19_990..20_010);
     for (days, text) in [
         (19_000..19_999, "your certificate expired on 2024-10-03 00:00 UTC"),
         (20_001..20_010, "your certificate is not valid before 2024-10-05 00:00 UTC"),
     ] {
         for bad_dials in [true, false] {
-            let (log, _guard) = Log::record();
-            let bad = authority.files(days.clone());
+            let (log, _guard) = Log::capture();
+            let bad = ca.files(days.clone());
             let (first, second) = if bad_dials { (&bad, &good) } else { (&good, &bad) };
             let mut dialler = start("a", &secret, Some(first));
             let other = start("b", &secret, Some(second));
-            both_log(&log, &mut dialler, &other, text).await;
+            expect_both_to_log(&log, &mut dialler, &other, text).await;
         }
     }
 }
 
 /// The node's words about the only target, which it dials in vain.
-async fn said(dialler: &Node) -> String {
-    let unreached = async {
+async fn dial_failure_text(dialler: &Node) -> String {
+    let failure = async {
         loop {
-            if let Some(unreached) = dialler.peers.unreached().pop() {
-                return unreached.to_string();
+            if let Some(failure) = dialler.peers.dial_failures().pop() {
+                return failure.to_string();
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, unreached).await.expect("a target that isn't reached")
+    timeout(TEST_TIMEOUT, failure).await.expect("a target that isn't reached")
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_says_whose_certificate_is_bad() {
-    let (secret, authority) = (Secret::generate(), Authority::new("root"));
+async fn a_node_reports_whose_certificate_is_invalid() {
+    let (secret, ca) = (Secret::generate(), TestCa::new("root"));
     TODAY.set(20_000);
-    let (good, expired) = (authority.files(19_990..20_010), authority.files(19_000..19_999));
-    let foreign = Authority::new("other").files(19_990..20_010);
-    let when = "expired on 2024-10-03 00:00 UTC";
-    let whence = "comes from an authority that is not in `tls.ca`";
-    for (own, other, expected) in [
-        (&good, &expired, format!("the certificate of ADDRESS {when}; renew it there")),
+    let (good, expired) = (ca.files(19_990..20_010), ca.files(19_000..19_999));
+    let foreign = TestCa::new("other").files(19_990..20_010);
+    let expired_text = "expired on 2024-10-03 00:00 UTC";
+    let unknown_ca_text = "comes from an authority that is not in `tls.ca`";
+    for (own_files, other, expected) in [
+        (&good, &expired, format!("the certificate of ADDRESS {expired_text}; renew it there")),
         (
             &expired,
             &good,
-            format!("ADDRESS refuses this node's certificate, which {when}; renew it"),
+            format!("ADDRESS refuses this node's certificate, which {expired_text}; renew it"),
         ),
         (
             &good,
             &foreign,
             format!(
-                "the certificate of ADDRESS {whence}; \
+                "the certificate of ADDRESS {unknown_ca_text}; \
                  renew it there, or add its authority to `tls.ca` here"
             ),
         ),
     ] {
-        let dialler = start("a", &secret, Some(own));
+        let dialler = start("a", &secret, Some(own_files));
         let other = start("b", &secret, Some(other));
         dialler.dial(&other);
         let expected = expected.replace("ADDRESS", &other.address.to_string());
-        assert_eq!(said(&dialler).await, expected);
+        assert_eq!(dial_failure_text(&dialler).await, expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_foreign_authority_and_a_wrong_secret_are_told_apart() {
-    let (secret, authority) = (Secret::generate(), Authority::new("root"));
+async fn an_unknown_ca_and_a_wrong_secret_are_distinguished() {
+    let (secret, ca) = (Secret::generate(), TestCa::new("root"));
     TODAY.set(20_000);
-    let files = authority.files(19_990..20_010);
+    let files = ca.files(19_990..20_010);
     let a = start("a", &secret, Some(&files));
 
-    let (log, _guard) = Log::record();
-    let mut stranger = start("b", &secret, Some(&Authority::new("other").files(19_990..20_010)));
+    let (log, _guard) = Log::capture();
+    let mut foreign_node = start("b", &secret, Some(&TestCa::new("other").files(19_990..20_010)));
     let text = "your certificate comes from an authority that is not in `tls.ca`";
-    both_log(&log, &mut stranger, &a, text).await;
+    expect_both_to_log(&log, &mut foreign_node, &a, text).await;
 
-    let (log, _guard) = Log::record();
+    let (log, _guard) = Log::capture();
     let a = start("a", &secret, Some(&files));
-    let mut guesser = start("c", &Secret::generate(), Some(&files));
-    both_log(&log, &mut guesser, &a, "your secret ").await;
+    let mut wrong_secret_node = start("c", &Secret::generate(), Some(&files));
+    expect_both_to_log(&log, &mut wrong_secret_node, &a, "your secret ").await;
 
-    let (log, _guard) = Log::record();
+    let (log, _guard) = Log::capture();
     let (mut c, d) = (start("c", &secret, None), start("d", &Secret::generate(), None));
-    both_log(&log, &mut c, &d, "your secret is not ours").await;
+    expect_both_to_log(&log, &mut c, &d, "your secret is not ours").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_log_warns_before_the_end_and_says_when_peers_refuse() {
-    let (secret, authority) = (Secret::generate(), Authority::new("root"));
+async fn a_warning_is_logged_before_expiry_and_an_error_after_it() {
+    let (secret, ca) = (Secret::generate(), TestCa::new("root"));
     TODAY.set(20_000);
-    let a = start("a", &secret, Some(&authority.files(19_900..20_010)));
-    let (log, _guard) = Log::record();
-    let mut reminder = Reminder::default();
+    let a = start("a", &secret, Some(&ca.files(19_900..20_010)));
+    let (log, _guard) = Log::capture();
+    let mut throttle = WarningThrottle::default();
     let mut days = |days: std::ops::Range<u64>| {
         for day in days {
             TODAY.set(day);
-            a.peers.check_certificates(&mut reminder);
-            a.peers.check_certificates(&mut reminder);
+            a.peers.check_certificates(&mut throttle);
+            a.peers.check_certificates(&mut throttle);
         }
     };
     days(19_990..19_996);
@@ -125,14 +125,17 @@ async fn the_log_warns_before_the_end_and_says_when_peers_refuse() {
 }
 
 #[test]
-fn a_certificate_of_an_authority_is_told_in_plain_words() {
-    let authority = Authority::new("root");
-    let files = authority.files_with(19_990..20_010, |params| {
+fn a_ca_certificate_used_for_a_node_has_a_clear_error() {
+    let ca = TestCa::new("root");
+    let files = ca.files_with(19_990..20_010, |params| {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     });
     let now = Duration::from_secs(20_000 * DAY);
-    let unfit = files.check(&"a".parse().unwrap(), now).unwrap().unwrap().to_string();
-    assert!(unfit.starts_with("`tls.cert`: the certificate is that of an authority"), "{unfit}");
-    let sound = authority.files(19_990..20_010).check(&"a".parse().unwrap(), now);
-    assert!(matches!(sound, Ok(None)), "{sound:?}");
+    let invalid = files.check(&"a".parse().unwrap(), now).unwrap().unwrap().to_string();
+    assert!(
+        invalid.starts_with("`tls.cert`: the certificate is that of an authority"),
+        "{invalid}"
+    );
+    let valid = ca.files(19_990..20_010).check(&"a".parse().unwrap(), now);
+    assert!(matches!(valid, Ok(None)), "{valid:?}");
 }

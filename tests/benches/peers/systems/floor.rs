@@ -16,20 +16,20 @@ pub(super) struct Floor {
 }
 
 impl Floor {
-    pub(super) fn start(folder: &Path) -> Result<Self> {
+    pub(super) fn start(directory: &Path) -> Result<Self> {
         let addresses = [ports::free()?, ports::free()?];
         let mesh = ports::free()?;
         let program = std::env::current_exe()?;
         let node = |name: &str, clients: SocketAddr, mesh: [&str; 2]| {
             let clients = clients.to_string();
-            let words = ["floor", "--clients", &clients, mesh[0], mesh[1]];
-            Server::start(folder, name, &program, words)
+            let args = ["floor", "--clients", &clients, mesh[0], mesh[1]];
+            Server::start(directory, name, &program, args)
         };
         let mesh = mesh.to_string();
         let mut first = node("floor-1", addresses[0], ["--mesh", &mesh])?;
-        first.listens(addresses[0])?;
+        first.wait_until_listening(addresses[0])?;
         let mut second = node("floor-2", addresses[1], ["--join", &mesh])?;
-        second.listens(addresses[1])?;
+        second.wait_until_listening(addresses[1])?;
         Ok(Self { servers: [first, second], addresses })
     }
 }
@@ -43,11 +43,11 @@ impl System for Floor {
         self.addresses
     }
 
-    fn entry(&self, member: &Member) -> Result<Vec<Step>> {
-        Ok(vec![upgrade(&format!("/{}/{}", member.room, member.to), None)])
+    fn handshake(&self, member: &Member) -> Result<Vec<Step>> {
+        Ok(vec![upgrade(&format!("/{}/{}", member.room, member.target_room), None)])
     }
 
-    fn publication(&self, _: &Member, _: usize, data: &[u8]) -> Vec<u8> {
+    fn publish_frame(&self, _: &Member, _: usize, data: &[u8]) -> Vec<u8> {
         client_frame(Opcode::Text, data)
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use super::{Step, System, installed, pids, room_name, upgrade};
+use super::{Step, System, install_dir, pids, room_name, upgrade};
 use crate::frame::{Opcode, client_frame};
 use crate::ports;
 use crate::process::Server;
@@ -19,31 +19,31 @@ pub(super) struct Nats {
 }
 
 pub(super) fn binary() -> PathBuf {
-    installed().join("venv/bin/nats-server")
+    install_dir().join("venv/bin/nats-server")
 }
 
 impl Nats {
-    pub(super) fn start(folder: &Path) -> Result<Self> {
+    pub(super) fn start(directory: &Path) -> Result<Self> {
         let addresses = [ports::free()?, ports::free()?];
         let routes = [ports::free()?, ports::free()?];
-        let node = |number: usize| -> Result<Server> {
+        let node = |index: usize| -> Result<Server> {
             let config = format!(
-                "server_name: n{number}\n\
+                "server_name: n{index}\n\
                  listen: \"{}\"\n\
                  authorization {{ user: {USER}, password: \"{PASSWORD}\" }}\n\
                  websocket {{ listen: \"{}\", no_tls: true }}\n\
                  cluster {{ name: bench, listen: \"{}\", routes: [\"nats://{}\"] }}\n\
                  ping_interval: \"10m\"\n",
                 ports::free()?,
-                addresses[number],
-                routes[number],
-                routes[1 - number],
+                addresses[index],
+                routes[index],
+                routes[1 - index],
             );
-            let path = folder.join(format!("nats-{number}.conf"));
+            let path = directory.join(format!("nats-{index}.conf"));
             std::fs::write(&path, config)?;
-            let words = ["--config".as_ref(), path.as_os_str()];
-            let mut server = Server::start(folder, &format!("nats-{number}"), &binary(), words)?;
-            server.listens(addresses[number])?;
+            let args = ["--config".as_ref(), path.as_os_str()];
+            let mut server = Server::start(directory, &format!("nats-{index}"), &binary(), args)?;
+            server.wait_until_listening(addresses[index])?;
             Ok(server)
         };
         Ok(Self { servers: [node(0)?, node(1)?], addresses })
@@ -59,22 +59,22 @@ impl System for Nats {
         self.addresses
     }
 
-    fn entry(&self, member: &Member) -> Result<Vec<Step>> {
+    fn handshake(&self, member: &Member) -> Result<Vec<Step>> {
         let connect = format!(
             "CONNECT {{\"verbose\":false,\"pedantic\":false,\"user\":\"{USER}\",\
              \"pass\":\"{PASSWORD}\",\"lang\":\"rust\",\"version\":\"1\",\"protocol\":1}}\r\nPING\r\n"
         );
         let subscribe = format!("SUB {} 1\r\nPING\r\n", room_name(member.room));
-        let say = |words: String| Step {
-            send: client_frame(Opcode::Binary, words.as_bytes()).into(),
-            until: b"PONG\r\n",
+        let step = |text: String| Step {
+            send: client_frame(Opcode::Binary, text.as_bytes()).into(),
+            expect: b"PONG\r\n",
         };
-        let greeting = Step { send: vec![].into(), until: b"INFO {" };
-        Ok(vec![upgrade("/", None), greeting, say(connect), say(subscribe)])
+        let greeting = Step { send: vec![].into(), expect: b"INFO {" };
+        Ok(vec![upgrade("/", None), greeting, step(connect), step(subscribe)])
     }
 
-    fn publication(&self, member: &Member, _: usize, data: &[u8]) -> Vec<u8> {
-        let head = format!("PUB {} {}\r\n", room_name(member.to), data.len());
-        client_frame(Opcode::Binary, &[head.as_bytes(), data, b"\r\n"].concat())
+    fn publish_frame(&self, member: &Member, _: usize, data: &[u8]) -> Vec<u8> {
+        let prefix = format!("PUB {} {}\r\n", room_name(member.target_room), data.len());
+        client_frame(Opcode::Binary, &[prefix.as_bytes(), data, b"\r\n"].concat())
     }
 }

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::protobuf::command;
 use super::pusher;
-use super::{Step, System, installed, pids, room_name, token, upgrade};
+use super::{Step, System, install_dir, pids, room_name, token, upgrade};
 use crate::frame::{Opcode, client_frame};
 use crate::ports;
 use crate::process::Server;
-use crate::scenario::{Member, Reach};
+use crate::scenario::{Member, Recipients};
 
 const TOKEN_SECRET: &str = "the secret of tokens that open nothing but a benchmark";
 const API_KEY: &str = "the-key-of-a-benchmark";
@@ -34,13 +34,13 @@ ROOMS
 allow_publish = true
 "#;
 /// Settings of rooms that keep as much as inboxes do.
-const STREAM: &str = "history_size = 100\nhistory_ttl = \"2m\"\nrecovery = true\n";
+const HISTORY_SETTINGS: &str = "history_size = 100\nhistory_ttl = \"2m\"\nrecovery = true\n";
 /// Settings of inboxes without history.
-const EPHEMERAL: &str = "history_size = 0\nhistory_ttl = \"0s\"\nrecovery = false\n";
+const NO_HISTORY_SETTINGS: &str = "history_size = 0\nhistory_ttl = \"0s\"\nrecovery = false\n";
 
 /// The protocol of the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Speech {
+pub(super) enum Protocol {
     Json,
     Protobuf,
     Pusher,
@@ -49,22 +49,23 @@ pub(super) enum Speech {
 pub(super) struct Orbweb {
     servers: [Server; 2],
     addresses: [SocketAddr; 2],
-    reach: Reach,
-    speech: Speech,
+    recipients: Recipients,
+    protocol: Protocol,
 }
 
 /// The binary that is measured.
 pub(super) fn binary() -> PathBuf {
-    given("ORBWEB_BINARY").unwrap_or_else(|| installed().with_file_name("dist").join("orbweb"))
+    path_from_env("ORBWEB_BINARY")
+        .unwrap_or_else(|| install_dir().with_file_name("dist").join("orbweb"))
 }
 
 /// The other binary that is measured, if a variable names one.
 pub(super) fn other_binary() -> Option<PathBuf> {
-    given("ORBWEB_OTHER")
+    path_from_env("ORBWEB_OTHER")
 }
 
 /// The path that a variable names.
-fn given(variable: &str) -> Option<PathBuf> {
+fn path_from_env(variable: &str) -> Option<PathBuf> {
     let path = PathBuf::from(std::env::var_os(variable)?);
     // Absolute, because nodes are started in a folder of their own.
     Some(std::path::absolute(&path).unwrap_or(path))
@@ -74,57 +75,58 @@ impl Orbweb {
     /// Starts nodes with so many threads for connections; 0 = they choose that themselves.
     pub(super) fn start(
         binary: &Path,
-        folder: &Path,
-        reach: Reach,
+        directory: &Path,
+        recipients: Recipients,
         shards: u16,
-        speech: Speech,
+        protocol: Protocol,
     ) -> Result<Self> {
-        let config = folder.join("orbweb.toml");
-        let (rooms, inboxes) = match reach {
-            Reach::Rooms { history: true, .. } => (STREAM, ""),
-            Reach::User { history: false } => ("", EPHEMERAL),
-            Reach::Rooms { .. } | Reach::User { .. } => ("", ""),
+        let config = directory.join("orbweb.toml");
+        let (rooms, inboxes) = match recipients {
+            Recipients::Rooms { history: true, .. } => (HISTORY_SETTINGS, ""),
+            Recipients::User { history: false } => ("", NO_HISTORY_SETTINGS),
+            Recipients::Rooms { .. } | Recipients::User { .. } => ("", ""),
         };
         let text = CONFIG.replace("SHARDS", &shards.to_string()).replace("ROOMS\n", rooms);
-        let app = if speech == Speech::Pusher { pusher::CONFIG } else { "" };
+        let app = if protocol == Protocol::Pusher { pusher::CONFIG } else { "" };
         std::fs::write(&config, format!("{text}{inboxes}{app}"))?;
-        let secret = folder.join("secret");
+        let secret = directory.join("secret");
         std::fs::write(
             &secret,
             format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()),
         )?;
         let addresses = [ports::free()?, ports::free()?];
         let mesh = [ports::free()?, ports::free()?];
-        let node = |number: usize, join: Option<SocketAddr>| {
-            let mut words = vec!["serve".to_owned()];
+        let node = |index: usize, join: Option<SocketAddr>| {
+            let mut args = vec!["serve".to_owned()];
             for (flag, value) in [
-                ("--name", format!("n{number}")),
-                ("--listen", addresses[number].to_string()),
-                ("--mesh-listen", mesh[number].to_string()),
+                ("--name", format!("n{index}")),
+                ("--listen", addresses[index].to_string()),
+                ("--mesh-listen", mesh[index].to_string()),
                 ("--config", config.display().to_string()),
                 ("--secret-file", secret.display().to_string()),
             ] {
-                words.extend([flag.to_owned(), value]);
+                args.extend([flag.to_owned(), value]);
             }
-            words.extend(join.map(|seed| format!("--join={seed}")));
-            Server::start(folder, &format!("orbweb-{number}"), binary, words)
+            args.extend(join.map(|seed| format!("--join={seed}")));
+            Server::start(directory, &format!("orbweb-{index}"), binary, args)
         };
         let mut first = node(0, None)?;
-        first.listens(addresses[0])?;
+        first.wait_until_listening(addresses[0])?;
         let mut second = node(1, Some(mesh[0]))?;
-        second.listens(addresses[1])?;
+        second.wait_until_listening(addresses[1])?;
         for (server, address) in [(&mut first, addresses[0]), (&mut second, addresses[1])] {
-            server.until("in a whole cluster", || whole(address).unwrap_or(false))?;
+            server
+                .wait_until("in a whole cluster", || is_cluster_ready(address).unwrap_or(false))?;
         }
-        Ok(Self { servers: [first, second], addresses, reach, speech })
+        Ok(Self { servers: [first, second], addresses, recipients, protocol })
     }
 }
 
 /// Whether this node sees two nodes, and all slots with their copies.
-fn whole(address: SocketAddr) -> Result<bool> {
-    let mut answer =
+fn is_cluster_ready(address: SocketAddr) -> Result<bool> {
+    let mut response =
         ureq::get(format!("http://{address}/api/status")).header("X-API-Key", API_KEY).call()?;
-    let status: Value = answer.body_mut().read_json()?;
+    let status: Value = response.body_mut().read_json()?;
     let nodes = status["result"]["nodes"].as_array().context("no nodes")?;
     let sum = |field: &str| nodes.iter().filter_map(|node| node[field].as_u64()).sum::<u64>();
     let up = nodes.iter().filter(|node| node["state"] == "up" && node["serving"] == "full");
@@ -136,9 +138,9 @@ fn whole(address: SocketAddr) -> Result<bool> {
 
 impl Orbweb {
     fn channel(&self, room: usize) -> String {
-        match self.reach {
-            Reach::Rooms { .. } => room_name(room),
-            Reach::User { .. } => format!("#u{room}"),
+        match self.recipients {
+            Recipients::Rooms { .. } => room_name(room),
+            Recipients::User { .. } => format!("#u{room}"),
         }
     }
 }
@@ -152,56 +154,56 @@ impl System for Orbweb {
         self.addresses
     }
 
-    fn entry(&self, member: &Member) -> Result<Vec<Step>> {
-        if self.speech == Speech::Pusher {
-            return Ok(pusher::entry(member));
+    fn handshake(&self, member: &Member) -> Result<Vec<Step>> {
+        if self.protocol == Protocol::Pusher {
+            return Ok(pusher::handshake(member));
         }
         let (token, channel) = (token(&member.user, TOKEN_SECRET)?, self.channel(member.room));
-        let mut steps = if self.speech == Speech::Protobuf {
-            let say = |send: Vec<u8>, until| Step {
+        let mut steps = if self.protocol == Protocol::Protobuf {
+            let step = |send: Vec<u8>, expect| Step {
                 send: client_frame(Opcode::Binary, &send).into(),
-                until,
+                expect,
             };
             vec![
                 upgrade("/connection/websocket", Some("centrifuge-protobuf")),
                 // The answers begin with the id and the number of the result.
-                say(command(1, 4, &[(1, token.as_bytes())]), b"\x08\x01\x2a"),
-                say(command(2, 5, &[(1, channel.as_bytes())]), b"\x08\x02\x32"),
+                step(command(1, 4, &[(1, token.as_bytes())]), b"\x08\x01\x2a"),
+                step(command(2, 5, &[(1, channel.as_bytes())]), b"\x08\x02\x32"),
             ]
         } else {
-            let say = |word: Value, until| Step {
-                send: client_frame(Opcode::Text, word.to_string().as_bytes()).into(),
-                until,
+            let step = |message: Value, expect| Step {
+                send: client_frame(Opcode::Text, message.to_string().as_bytes()).into(),
+                expect,
             };
             vec![
                 upgrade("/connection/websocket", None),
-                say(json!({"id": 1, "connect": {"token": token}}), b"\"connect\":{"),
-                say(json!({"id": 2, "subscribe": {"channel": channel}}), b"\"subscribe\":{"),
+                step(json!({"id": 1, "connect": {"token": token}}), b"\"connect\":{"),
+                step(json!({"id": 2, "subscribe": {"channel": channel}}), b"\"subscribe\":{"),
             ]
         };
-        if matches!(self.reach, Reach::User { .. }) {
+        if matches!(self.recipients, Recipients::User { .. }) {
             // The server subscribes each client to its user's inbox.
             steps.pop();
         }
         Ok(steps)
     }
 
-    fn publication(&self, member: &Member, number: usize, data: &[u8]) -> Vec<u8> {
-        if self.speech == Speech::Pusher {
-            return pusher::publication(member, data);
+    fn publish_frame(&self, member: &Member, sequence: usize, data: &[u8]) -> Vec<u8> {
+        if self.protocol == Protocol::Pusher {
+            return pusher::publish_frame(member, data);
         }
         // Higher than the ids of the entry.
-        let id = number + 3;
-        let channel = self.channel(member.to);
-        if self.speech == Speech::Protobuf {
+        let id = sequence + 3;
+        let channel = self.channel(member.target_room);
+        if self.protocol == Protocol::Protobuf {
             let fields = [(1, channel.as_bytes()), (2, data)];
             return client_frame(Opcode::Binary, &command(id, 7, &fields));
         }
-        let head = format!(r#"{{"id":{id},"publish":{{"channel":"{channel}","data":"#);
-        client_frame(Opcode::Text, &[head.as_bytes(), data, b"}}"].concat())
+        let prefix = format!(r#"{{"id":{id},"publish":{{"channel":"{channel}","data":"#);
+        client_frame(Opcode::Text, &[prefix.as_bytes(), data, b"}}"].concat())
     }
 
     fn echoes(&self) -> bool {
-        self.speech != Speech::Pusher
+        self.protocol != Protocol::Pusher
     }
 }

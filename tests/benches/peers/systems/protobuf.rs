@@ -4,20 +4,20 @@
 /// payloads by their numbers.
 pub(super) fn command(id: usize, request: u8, fields: &[(u8, &[u8])]) -> Vec<u8> {
     let mut content = Vec::new();
-    for (number, value) in fields {
-        field(&mut content, *number, value);
+    for (field_number, value) in fields {
+        field(&mut content, *field_number, value);
     }
     let mut command = vec![0x08];
     varint(&mut command, id);
     field(&mut command, request, &content);
-    let mut whole = Vec::with_capacity(command.len() + 4);
-    varint(&mut whole, command.len());
-    whole.extend(command);
-    whole
+    let mut framed = Vec::with_capacity(command.len() + 4);
+    varint(&mut framed, command.len());
+    framed.extend(command);
+    framed
 }
 
-fn field(out: &mut Vec<u8>, number: u8, value: &[u8]) {
-    out.push(number << 3 | 2);
+fn field(out: &mut Vec<u8>, field_number: u8, value: &[u8]) {
+    out.push(field_number << 3 | 2);
     varint(out, value.len());
     out.extend_from_slice(value);
 }

@@ -3,7 +3,7 @@ use ring::hmac;
 use serde_json::json;
 
 use super::{room_name, upgrade};
-use crate::crowd::{Step, Words};
+use crate::client_pool::{Outgoing, Step};
 use crate::frame::{Opcode, client_frame};
 use crate::scenario::Member;
 
@@ -19,19 +19,19 @@ client_events = true
 [namespaces.app]
 "#;
 /// Stands before the id of the connection, and behind it.
-const ID: &str = r#"socket_id\":\""#;
-const END: &str = r#"\"}"}"#;
+const SOCKET_ID_PREFIX: &str = r#"socket_id\":\""#;
+const GREETING_SUFFIX: &str = r#"\"}"}"#;
 
 fn channel(room: usize) -> String {
     format!("private-{}", room_name(room))
 }
 
 /// The messages of a client until it is in its room.
-pub(super) fn entry(member: &Member) -> Vec<Step> {
+pub(super) fn handshake(member: &Member) -> Vec<Step> {
     let channel = channel(member.room);
     let subscribe = move |greeting: &[u8]| {
         let greeting = String::from_utf8_lossy(greeting);
-        let id = greeting.split_once(ID).and_then(|(_, rest)| rest.split_once('\\'));
+        let id = greeting.split_once(SOCKET_ID_PREFIX).and_then(|(_, rest)| rest.split_once('\\'));
         let text = format!("{}:{channel}", id.map_or("", |(id, _)| id));
         let key = hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes());
         let signature = hmac::sign(&key, text.as_bytes());
@@ -42,13 +42,17 @@ pub(super) fn entry(member: &Member) -> Vec<Step> {
     };
     vec![
         upgrade("/app/key-1", None),
-        Step { send: vec![].into(), until: END.as_bytes() },
-        Step { send: Words::Reply(Box::new(subscribe)), until: b"subscription_succeeded" },
+        Step { send: vec![].into(), expect: GREETING_SUFFIX.as_bytes() },
+        Step {
+            send: Outgoing::FromResponse(Box::new(subscribe)),
+            expect: b"subscription_succeeded",
+        },
     ]
 }
 
 /// The frame by which a client publishes data to the others in its room.
-pub(super) fn publication(member: &Member, data: &[u8]) -> Vec<u8> {
-    let head = format!(r#"{{"event":"client-b","channel":"{}","data":"#, channel(member.to));
-    client_frame(Opcode::Text, &[head.as_bytes(), data, b"}"].concat())
+pub(super) fn publish_frame(member: &Member, data: &[u8]) -> Vec<u8> {
+    let prefix =
+        format!(r#"{{"event":"client-b","channel":"{}","data":"#, channel(member.target_room));
+    client_frame(Opcode::Text, &[prefix.as_bytes(), data, b"}"].concat())
 }

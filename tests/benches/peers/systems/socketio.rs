@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use serde_json::json;
 
-use super::{Step, System, installed, pids, program, room_name, sources, token, upgrade};
+use super::{Step, System, find_program, install_dir, pids, room_name, source_dir, token, upgrade};
 use crate::frame::{Opcode, client_frame};
 use crate::ports;
 use crate::process::Server;
@@ -19,33 +19,33 @@ pub(super) struct SocketIo {
 }
 
 pub(super) fn packages() -> PathBuf {
-    installed().join("js/node_modules/socket.io")
+    install_dir().join("js/node_modules/socket.io")
 }
 
 impl SocketIo {
-    pub(super) fn start(folder: &Path) -> Result<Self> {
-        let at = ports::free()?;
-        let port = at.port().to_string();
-        let words = ["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"];
-        let mut redis = Server::start(folder, "redis", &program("redis-server")?, words)?;
-        redis.listens(at)?;
+    pub(super) fn start(directory: &Path) -> Result<Self> {
+        let redis_address = ports::free()?;
+        let port = redis_address.port().to_string();
+        let args = ["--bind", "127.0.0.1", "--port", &port, "--save", "", "--appendonly", "no"];
+        let mut redis = Server::start(directory, "redis", &find_program("redis-server")?, args)?;
+        redis.wait_until_listening(redis_address)?;
         // The script must be beside the packages: Node.js looks for them from there.
-        let script = installed().join("js/server.mjs");
-        std::fs::copy(sources().join("js/server.mjs"), &script)?;
+        let script = install_dir().join("js/server.mjs");
+        std::fs::copy(source_dir().join("js/server.mjs"), &script)?;
         let addresses = [ports::free()?, ports::free()?];
-        let node = |number: usize| -> Result<Server> {
-            let words = [
+        let node = |index: usize| -> Result<Server> {
+            let args = [
                 script.display().to_string(),
-                addresses[number].port().to_string(),
+                addresses[index].port().to_string(),
                 port.clone(),
                 TOKEN_SECRET.to_owned(),
             ];
-            let name = format!("socketio-{number}");
-            Server::start(folder, &name, &program("node")?, words)
+            let name = format!("socketio-{index}");
+            Server::start(directory, &name, &find_program("node")?, args)
         };
         let mut nodes = [node(0)?, node(1)?];
         for (node, address) in nodes.iter_mut().zip(addresses) {
-            node.listens(address)?;
+            node.wait_until_listening(address)?;
         }
         let [first, second] = nodes;
         Ok(Self { servers: [redis, first, second], addresses })
@@ -61,23 +61,23 @@ impl System for SocketIo {
         self.addresses
     }
 
-    fn entry(&self, member: &Member) -> Result<Vec<Step>> {
+    fn handshake(&self, member: &Member) -> Result<Vec<Step>> {
         let auth = json!({"token": token(&member.user, TOKEN_SECRET)?});
-        let say = |words: String, until| Step {
-            send: client_frame(Opcode::Text, words.as_bytes()).into(),
-            until,
+        let step = |text: String, expect| Step {
+            send: client_frame(Opcode::Text, text.as_bytes()).into(),
+            expect,
         };
         Ok(vec![
             upgrade("/socket.io/?EIO=4&transport=websocket", None),
             // The engine's greeting, the namespace's, and the answer to the first event.
-            Step { send: vec![].into(), until: b"0{\"sid\"" },
-            say(format!("40{auth}"), b"40{\"sid\""),
-            say(format!("420{}", json!(["join", room_name(member.room)])), b"430["),
+            Step { send: vec![].into(), expect: b"0{\"sid\"" },
+            step(format!("40{auth}"), b"40{\"sid\""),
+            step(format!("420{}", json!(["join", room_name(member.room)])), b"430["),
         ])
     }
 
-    fn publication(&self, member: &Member, _: usize, data: &[u8]) -> Vec<u8> {
-        let head = format!(r#"42["publish","{}","#, room_name(member.to));
-        client_frame(Opcode::Text, &[head.as_bytes(), data, b"]"].concat())
+    fn publish_frame(&self, member: &Member, _: usize, data: &[u8]) -> Vec<u8> {
+        let prefix = format!(r#"42["publish","{}","#, room_name(member.target_room));
+        client_frame(Opcode::Text, &[prefix.as_bytes(), data, b"]"].concat())
     }
 }

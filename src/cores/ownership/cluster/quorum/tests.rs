@@ -18,31 +18,31 @@ impl Nodes {
     }
 
     /// Each node sees its own part. Returns the names of the nodes that may serve.
-    fn see(&mut self, parts: &[&str]) -> String {
-        let told: BTreeMap<char, BTreeSet<Names>> =
+    fn observe(&mut self, sides: &[&str]) -> String {
+        let gossip: BTreeMap<char, BTreeSet<Names>> =
             self.quorums.iter().map(|(name, quorum)| (*name, quorum.stable.clone())).collect();
         let mut serving = String::new();
-        for part in parts {
+        for side in sides {
             let id = |name: char| NodeId {
                 name: name.to_string().parse().unwrap(),
                 incarnation: Incarnation(name as u128),
             };
             let (leaving, up): (Vec<char>, Vec<char>) =
-                part.chars().partition(|name| self.leaving.contains(*name));
+                side.chars().partition(|name| self.leaving.contains(*name));
             let leaving: Vec<NodeName> = leaving.into_iter().map(|name| id(name).name).collect();
             let view = View::new(up.into_iter().map(|name| Member { id: id(name), weight: 1 }));
             let gossiped: Vec<_> =
-                part.chars().map(|name| (id(name).incarnation, &told[&name])).collect();
-            for name in part.chars() {
-                let sight = QuorumSight {
+                side.chars().map(|name| (id(name).incarnation, &gossip[&name])).collect();
+            for name in side.chars() {
+                let observation = QuorumObservation {
                     me: id(name).incarnation,
                     stalled: false,
                     view: &view,
                     leaving: &leaving,
-                    missing_seeds: self.seeds.chars().filter(|seed| !part.contains(*seed)).count(),
+                    missing_seeds: self.seeds.chars().filter(|seed| !side.contains(*seed)).count(),
                     gossiped: &gossiped,
                 };
-                if self.quorums.get_mut(&name).unwrap().observe(self.now, sight) {
+                if self.quorums.get_mut(&name).unwrap().observe(self.now, observation) {
                     serving.push(name);
                 }
             }
@@ -55,167 +55,170 @@ impl Nodes {
     }
 
     /// Sees the same for this long. Returns which nodes may serve at the end.
-    fn see_for(&mut self, ms: u64, parts: &[&str]) -> String {
+    fn observe_for(&mut self, ms: u64, sides: &[&str]) -> String {
         for _ in 0..ms / 100 {
-            self.see(parts);
+            self.observe(sides);
             self.now = self.now + 100;
         }
-        self.see(parts)
+        self.observe(sides)
     }
 }
 
 #[test]
-fn only_the_greater_part_serves_and_all_do_when_the_cut_ends() {
+fn only_the_majority_serves_and_all_do_when_the_partition_heals() {
     let mut nodes = Nodes::new("abcde");
-    assert_eq!(nodes.see(&["abcde"]), "abcde");
-    for parts in [["abc", "de"], ["ab", "cde"]] {
-        let greater = parts.into_iter().find(|part| part.len() == 3).unwrap();
-        assert_eq!(nodes.see_for(5_000, &parts), greater);
-        assert_eq!(nodes.see(&["abcde"]), "abcde");
+    assert_eq!(nodes.observe(&["abcde"]), "abcde");
+    for sides in [["abc", "de"], ["ab", "cde"]] {
+        let majority = sides.into_iter().find(|side| side.len() == 3).unwrap();
+        assert_eq!(nodes.observe_for(5_000, &sides), majority);
+        assert_eq!(nodes.observe(&["abcde"]), "abcde");
     }
-    assert_eq!(nodes.see_for(60_000, &["ab", "cd", "e"]), "");
-    assert_eq!(nodes.see(&["abcde"]), "abcde");
+    assert_eq!(nodes.observe_for(60_000, &["ab", "cd", "e"]), "");
+    assert_eq!(nodes.observe(&["abcde"]), "abcde");
 }
 
 #[test]
-fn of_two_equal_parts_none_serves() {
+fn neither_side_of_an_even_partition_serves() {
     let mut nodes = Nodes::new("abcd");
-    nodes.see(&["abcd"]);
-    assert_eq!(nodes.see_for(60_000, &["ab", "cd"]), "");
+    nodes.observe(&["abcd"]);
+    assert_eq!(nodes.observe_for(60_000, &["ab", "cd"]), "");
 }
 
 #[test]
 fn nodes_may_die_one_after_the_other_until_two_are_left() {
     let mut nodes = Nodes::new("abcde");
-    nodes.see(&["abcde"]);
-    for left in ["abcd", "abc", "ab"] {
-        assert_eq!(nodes.see_for(STABLE_AFTER_MS + 200, &[left]), left);
+    nodes.observe(&["abcde"]);
+    for remaining in ["abcd", "abc", "ab"] {
+        assert_eq!(nodes.observe_for(STABLE_AFTER_MS + 200, &[remaining]), remaining);
     }
-    assert_eq!(nodes.see_for(60_000, &["a"]), "");
+    assert_eq!(nodes.observe_for(60_000, &["a"]), "");
 }
 
 #[test]
-fn announced_leaves_lock_nobody_out() {
+fn graceful_leaves_never_cost_the_quorum() {
     let mut nodes = Nodes::new("abcde");
-    nodes.see(&["abcde"]);
-    for (leaver, left) in [('e', "abcd"), ('d', "abc"), ('c', "ab"), ('b', "a")] {
+    nodes.observe(&["abcde"]);
+    for (leaver, remaining) in [('e', "abcd"), ('d', "abc"), ('c', "ab"), ('b', "a")] {
         nodes.leaving = leaver.to_string();
-        assert_eq!(nodes.see(&[&format!("{left}{leaver}")]), format!("{left}{leaver}"));
-        assert_eq!(nodes.see(&[left]), left);
+        assert_eq!(
+            nodes.observe(&[&format!("{remaining}{leaver}")]),
+            format!("{remaining}{leaver}")
+        );
+        assert_eq!(nodes.observe(&[remaining]), remaining);
     }
 }
 
 #[test]
-fn restarts_one_after_the_other_change_nothing() {
+fn a_rolling_restart_changes_nothing() {
     let mut nodes = Nodes::new("abcde");
-    nodes.see(&["abcde"]);
+    nodes.observe(&["abcde"]);
     for name in "abcde".chars() {
         nodes.leaving = name.to_string();
-        nodes.see(&["abcde"]);
+        nodes.observe(&["abcde"]);
         nodes.leaving.clear();
         nodes.quorums.insert(name, Quorum::default());
-        assert_eq!(nodes.see_for(200, &["abcde"]), "abcde");
+        assert_eq!(nodes.observe_for(200, &["abcde"]), "abcde");
     }
-    assert_eq!(nodes.see(&["ab", "cde"]), "cde");
+    assert_eq!(nodes.observe(&["ab", "cde"]), "cde");
 }
 
 #[test]
-fn who_restarts_in_the_smaller_part_learns_that_it_is_small() {
+fn a_node_that_restarts_in_the_minority_learns_that_it_is_in_the_minority() {
     let mut nodes = Nodes::new("abcde");
-    nodes.see(&["abcde"]);
-    nodes.see(&["abc", "de"]);
+    nodes.observe(&["abcde"]);
+    nodes.observe(&["abc", "de"]);
     nodes.quorums.insert('d', Quorum::default());
-    assert_eq!(nodes.see_for(60_000, &["abc", "de"]), "abc");
+    assert_eq!(nodes.observe_for(60_000, &["abc", "de"]), "abc");
 }
 
 #[test]
-fn a_smaller_part_that_restarts_as_a_whole_goes_by_its_seeds() {
+fn a_minority_that_restarts_entirely_falls_back_to_its_seeds() {
     for seeds in ["abcde", "abc", "ab", "abd"] {
         let mut nodes = Nodes { seeds: seeds.to_owned(), ..Nodes::new("abcde") };
-        nodes.see(&["abcde"]);
+        nodes.observe(&["abcde"]);
         nodes.restart("de");
-        assert_eq!(nodes.see_for(60_000, &["abc", "de"]), "abc", "with the seeds {seeds}");
-        assert_eq!(nodes.see(&["abcde"]), "abcde");
+        assert_eq!(nodes.observe_for(60_000, &["abc", "de"]), "abc", "with the seeds {seeds}");
+        assert_eq!(nodes.observe(&["abcde"]), "abcde");
     }
 }
 
 #[test]
 fn a_node_that_forgot_the_newest_membership_forms_no_second_majority() {
     let mut nodes = Nodes::new("abcde");
-    nodes.see(&["abcde"]);
-    nodes.see_for(STABLE_AFTER_MS + 300, &["abc", "de"]);
+    nodes.observe(&["abcde"]);
+    nodes.observe_for(STABLE_AFTER_MS + 300, &["abc", "de"]);
     nodes.restart("c");
-    assert_eq!(nodes.see_for(60_000, &["ab", "cde"]), "ab");
-    assert_eq!(nodes.see(&["abcde"]), "abcde");
+    assert_eq!(nodes.observe_for(60_000, &["ab", "cde"]), "ab");
+    assert_eq!(nodes.observe(&["abcde"]), "abcde");
 }
 
 #[test]
-fn after_most_nodes_have_restarted_all_must_be_there() {
+fn after_most_nodes_have_restarted_all_must_be_present() {
     let mut nodes = Nodes::new("abc");
-    nodes.see(&["abc"]);
+    nodes.observe(&["abc"]);
     nodes.restart("bc");
-    assert_eq!(nodes.see_for(60_000, &["ab"]), "");
-    assert_eq!(nodes.see(&["abc"]), "abc");
-    assert_eq!(nodes.see(&["bc"]), "bc", "they remember again");
+    assert_eq!(nodes.observe_for(60_000, &["ab"]), "");
+    assert_eq!(nodes.observe(&["abc"]), "abc");
+    assert_eq!(nodes.observe(&["bc"]), "bc", "they remember again");
 }
 
 #[test]
 fn a_new_cluster_forms_once_most_of_its_seeds_run() {
     let mut nodes = Nodes::new("abcde");
     for (running, serving) in [("a", ""), ("ab", ""), ("abc", "abc"), ("abcd", "abcd")] {
-        assert_eq!(nodes.see_for(60_000, &[running]), serving);
+        assert_eq!(nodes.observe_for(60_000, &[running]), serving);
     }
     let with_one_seed = || Nodes { seeds: "a".to_owned(), ..Nodes::new("abc") };
-    assert_eq!(with_one_seed().see(&["a", "b"]), "a");
-    assert_eq!(with_one_seed().see(&["ab"]), "ab");
+    assert_eq!(with_one_seed().observe(&["a", "b"]), "a");
+    assert_eq!(with_one_seed().observe(&["ab"]), "ab");
 }
 
 #[test]
 fn a_node_that_missed_the_newest_membership_forms_no_second_majority() {
     let mut nodes = Nodes::new("abcde");
-    nodes.see_for(STABLE_AFTER_MS, &["abcde"]);
+    nodes.observe_for(STABLE_AFTER_MS, &["abcde"]);
     // For `c` the ten seconds begin later, so `a` and `b` alone remember the smaller membership.
-    nodes.see(&["abc", "de"]);
+    nodes.observe(&["abc", "de"]);
     nodes.now = nodes.now + STABLE_AFTER_MS;
     nodes.quorums.get_mut(&'c').unwrap().unchanged = None;
-    nodes.see(&["abc", "de"]);
+    nodes.observe(&["abc", "de"]);
     assert_eq!(nodes.quorums[&'a'].stable.len(), 2);
     assert_eq!(nodes.quorums[&'c'].stable.len(), 1);
-    assert_eq!(nodes.see(&["ab", "cde"]), "cde");
+    assert_eq!(nodes.observe(&["ab", "cde"]), "cde");
 
     let mut nodes = Nodes::new("abcde");
-    nodes.see_for(STABLE_AFTER_MS, &["abcde"]);
-    nodes.see_for(STABLE_AFTER_MS + 300, &["abc", "de"]);
+    nodes.observe_for(STABLE_AFTER_MS, &["abcde"]);
+    nodes.observe_for(STABLE_AFTER_MS + 300, &["abc", "de"]);
     assert_eq!(nodes.quorums[&'c'].stable.len(), 1, "they remember three nodes");
-    assert_eq!(nodes.see(&["ab", "cde"]), "ab");
+    assert_eq!(nodes.observe(&["ab", "cde"]), "ab");
 }
 
 /// Random cuts of seven nodes, each for a random time: of two parts, one at most serves.
 #[test]
-fn never_do_two_parts_serve() {
+fn two_sides_of_a_partition_never_both_serve() {
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
     let mut served = 0;
     for seed in 0..40 {
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         let mut nodes = Nodes::new("abcdefg");
-        nodes.see(&["abcdefg"]);
+        nodes.observe(&["abcdefg"]);
         for _ in 0..8 {
-            let mut parts = [String::new(), String::new(), String::new()];
-            let parts_max = random.random_range(1..=3);
-            "abcdefg".chars().for_each(|name| parts[random.random_range(0..parts_max)].push(name));
-            let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-            for _ in 0..random.random_range(1..30) {
+            let mut sides = [String::new(), String::new(), String::new()];
+            let sides_max = rng.random_range(1..=3);
+            "abcdefg".chars().for_each(|name| sides[rng.random_range(0..sides_max)].push(name));
+            let sides: Vec<&str> = sides.iter().map(String::as_str).collect();
+            for _ in 0..rng.random_range(1..30) {
                 nodes.now = nodes.now + 500;
-                if random.random_bool(0.1) {
+                if rng.random_bool(0.1) {
                     // A node that was stalled begins to count its ten seconds anew.
-                    let name = char::from(b'a' + random.random_range(0..7));
+                    let name = char::from(b'a' + rng.random_range(0..7));
                     nodes.quorums.get_mut(&name).unwrap().unchanged = None;
                 }
-                let serving = nodes.see(&parts);
-                let serves = |part: &&&str| part.chars().any(|name| serving.contains(name));
-                let count = parts.iter().filter(serves).count();
-                assert!(count <= 1, "seed {seed}: {serving} of {parts:?}");
+                let serving = nodes.observe(&sides);
+                let serves = |side: &&&str| side.chars().any(|name| serving.contains(name));
+                let count = sides.iter().filter(serves).count();
+                assert!(count <= 1, "seed {seed}: {serving} of {sides:?}");
                 served += count;
             }
         }

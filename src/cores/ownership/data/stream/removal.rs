@@ -7,22 +7,24 @@ use crate::protocol::ids::Position;
 impl Stream {
     /// For each epoch of the line, its last position. For each epoch of a side, the last position that was taken in
     /// from there.
-    pub fn last_names(&self) -> Vec<Position> {
-        let top = if without(Rule::RemovalCoversLog) { self.committed } else { self.top };
-        let epochs = self.lineage.iter().enumerate().filter(|(_, start)| start.first <= top);
-        let line = epochs.map(|(at, start)| {
-            let offset = self.end(at).min(top);
+    pub fn last_positions_by_epoch(&self) -> Vec<Position> {
+        let last_offset =
+            if without(Rule::RemovalCoversLog) { self.committed } else { self.last_offset };
+        let epochs =
+            self.lineage.iter().enumerate().filter(|(_, start)| start.first <= last_offset);
+        let branch = epochs.map(|(index, start)| {
+            let offset = self.epoch_end(index).min(last_offset);
             Position { epoch: start.epoch, offset }
         });
-        line.chain(self.sides.taken()).collect()
+        branch.chain(self.forks.merged_positions()).collect()
     }
 
-    /// Drops the oldest publications for as long as `drops` says so of their names. `keeps_uncommitted`: what isn't
+    /// Drops the oldest publications for as long as `should_drop` says so of their names. `keep_uncommitted`: what isn't
     /// committed stays, because somebody waits for it.
-    pub fn drop_while(&mut self, keeps_uncommitted: bool, drops: impl Fn(Position) -> bool) {
-        let last = if keeps_uncommitted { self.committed } else { self.top };
-        let goes = |name: Position| name.offset <= last && drops(name);
-        while self.entries.front().is_some_and(|entry| goes(entry.publication.position())) {
+    pub fn drop_while(&mut self, keep_uncommitted: bool, should_drop: impl Fn(Position) -> bool) {
+        let last = if keep_uncommitted { self.committed } else { self.last_offset };
+        let is_dropped = |position: Position| position.offset <= last && should_drop(position);
+        while self.entries.front().is_some_and(|entry| is_dropped(entry.publication.position())) {
             self.drop_oldest();
         }
     }

@@ -5,33 +5,33 @@ use std::sync::Arc;
 
 use super::ValueTable;
 use crate::protocol::ids::Epoch;
-use crate::protocol::peer::{ChangeLink, HistoryOrigin, ValuesCopy};
+use crate::protocol::peer::{ChangeLink, HistoryOrigin, ValuesSnapshot};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 
 /// Most bytes of changes that wait for a copy. Above it, the oldest are dropped: the copy most likely has them.
-const EARLY_BYTES_MAX: usize = 32 << 20;
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
 
 /// Changes that came before the table that they continue.
 #[derive(Clone, Debug, Default)]
-pub(super) struct EarlyChanges {
-    changes: VecDeque<(Arc<ValuesCopy>, u64, ChangeLink)>,
+pub(super) struct BufferedChanges {
+    changes: VecDeque<(Arc<ValuesSnapshot>, u64, ChangeLink)>,
     bytes: usize,
 }
 
-impl EarlyChanges {
+impl BufferedChanges {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    fn push(&mut self, change: &Arc<ValuesCopy>, lowest: u64, link: ChangeLink) {
+    fn push(&mut self, change: &Arc<ValuesSnapshot>, lowest_pending: u64, link: ChangeLink) {
         if self.changes.back().is_some_and(|(last, ..)| last.epoch != change.epoch) {
             *self = Self::default();
         }
-        self.bytes += change.bytes();
-        self.changes.push_back((change.clone(), lowest, link));
-        while self.bytes > EARLY_BYTES_MAX && self.changes.len() > 1 {
-            self.bytes -= self.changes.pop_front().map_or(0, |(oldest, ..)| oldest.bytes());
+        self.bytes += change.size_bytes();
+        self.changes.push_back((change.clone(), lowest_pending, link));
+        while self.bytes > BUFFERED_BYTES_MAX && self.changes.len() > 1 {
+            self.bytes -= self.changes.pop_front().map_or(0, |(oldest, ..)| oldest.size_bytes());
         }
     }
 }
@@ -40,8 +40,8 @@ impl ValueTable {
     /// Lets the owner of `epoch` take over the table, if it is the one that the owner has: that with the fingerprint
     /// `base`. An owner that has none begins a history, and any table can continue with that.
     pub fn take_over(&mut self, epoch: Epoch, base: u64, now: Millis) {
-        let is_taken = self.history.is_some() && epoch <= self.epoch;
-        if is_taken || base != 0 && base != self.fingerprint() {
+        let is_taken_over = self.history.is_some() && epoch <= self.epoch;
+        if is_taken_over || base != 0 && base != self.fingerprint() {
             return;
         }
         let is_new = base == 0 || self.history.is_none();
@@ -53,7 +53,7 @@ impl ValueTable {
         if is_new {
             history.add_origin(HistoryOrigin::of(epoch));
         }
-        (self.epoch, self.touched, self.early) = (epoch.max(self.epoch), now, None);
+        (self.epoch, self.touched_at, self.buffered) = (epoch.max(self.epoch), now, None);
     }
 
     /// Whether the owner of an epoch has taken the table over.
@@ -66,59 +66,61 @@ impl ValueTable {
         Some(ChangeLink { follows: self.history.as_ref()?.last(self.epoch), index })
     }
 
-    /// Applies a change. The gateways of its operations wait for none below `lowest`. A change without a `link` is made
+    /// Applies a change. The gateways of its operations wait for none below `lowest_pending`. A change without a `link` is made
     /// while the cluster has nodes of version 4, and ends the history.
     pub fn apply(
         &mut self,
-        change: &Arc<ValuesCopy>,
-        lowest: u64,
+        change: &Arc<ValuesSnapshot>,
+        lowest_pending: u64,
         link: Option<ChangeLink>,
         now: Millis,
     ) {
         let Some(link) = link else {
             self.drop_history();
-            return self.merge_by_stamps(change, lowest, now);
+            return self.merge_by_stamps(change, lowest_pending, now);
         };
         let last = self.history.as_ref().map(|history| history.last(change.epoch));
         let continues = last.is_some_and(|last| (link.follows..link.index).contains(&last));
         match &mut self.history {
             Some(history) if change.epoch == self.epoch && continues => {
                 history.add(Stamp { epoch: change.epoch, index: link.index });
-                self.merge_by_stamps(change, lowest, now);
+                self.merge_by_stamps(change, lowest_pending, now);
             }
             Some(_) if change.epoch < self.epoch || last >= Some(link.index) => {}
             _ => {
-                self.touched = now;
-                self.early.get_or_insert_default().push(change, lowest, link);
+                self.touched_at = now;
+                self.buffered.get_or_insert_default().push(change, lowest_pending, link);
             }
         }
     }
 
-    pub(super) fn apply_early(&mut self, early: Option<Box<EarlyChanges>>, now: Millis) {
-        for (change, lowest, link) in early.into_iter().flat_map(|early| early.changes) {
-            self.apply(&change, lowest, Some(link), now);
+    pub(super) fn apply_buffered(&mut self, buffered: Option<Box<BufferedChanges>>, now: Millis) {
+        for (change, lowest_pending, link) in
+            buffered.into_iter().flat_map(|buffered| buffered.changes)
+        {
+            self.apply(&change, lowest_pending, Some(link), now);
         }
     }
 
     /// Whether changes have come that don't continue the table.
-    pub fn has_early_changes(&self) -> bool {
-        self.early.is_some()
+    pub fn has_buffered_changes(&self) -> bool {
+        self.buffered.is_some()
     }
 
     /// The epoch of these changes.
-    pub fn early_epoch(&self) -> Option<Epoch> {
-        self.early.as_ref()?.changes.back().map(|(change, ..)| change.epoch)
+    pub fn buffered_epoch(&self) -> Option<Epoch> {
+        self.buffered.as_ref()?.changes.back().map(|(change, ..)| change.epoch)
     }
 
     /// From now on, the table is merged by stamps alone, as nodes of version 4 do it.
     pub fn drop_history(&mut self) {
-        (self.history, self.early) = (None, None);
+        (self.history, self.buffered) = (None, None);
     }
 
     /// Notes that the changes up to a stamp are committed, if the table has them.
     pub fn commit(&mut self, stamp: Stamp) {
-        let has_it = |last| stamp.epoch == self.epoch && stamp.index <= last;
-        if self.history.as_ref().is_none_or(|history| has_it(history.last(stamp.epoch))) {
+        let is_applied = |last| stamp.epoch == self.epoch && stamp.index <= last;
+        if self.history.as_ref().is_none_or(|history| is_applied(history.last(stamp.epoch))) {
             self.committed = self.committed.max(stamp);
         }
     }
@@ -130,7 +132,7 @@ impl ValueTable {
             Some(history) => {
                 Some(Stamp { epoch, index: history.last(epoch) }).filter(|it| it.index > 0)
             }
-            None => self.live.values().chain(self.gone.values()).map(|last| last.stamp).max(),
+            None => self.live.values().chain(self.tombstones.values()).map(|last| last.stamp).max(),
         };
         last.into_iter().for_each(|last| self.commit(last));
     }

@@ -23,7 +23,7 @@ impl HistoryOrigin {
     /// The origin of a table that an owner begins. The keys that the table has by then are from earlier terms, or
     /// from earlier changes of this one.
     pub(super) fn of(epoch: Epoch) -> Self {
-        let (term, owner) = epoch.short();
+        let (term, owner) = epoch.compact();
         Self { id: owner ^ term.rotate_left(32), horizon: term }
     }
 
@@ -37,7 +37,7 @@ impl HistoryOrigin {
 impl ValueHistory {
     /// The index of the last change of an epoch; 0 = none.
     pub(super) fn last(&self, epoch: Epoch) -> u64 {
-        self.last_of(epoch.short())
+        self.last_of(epoch.compact())
     }
 
     fn last_of(&self, epoch: (u64, u64)) -> u64 {
@@ -58,7 +58,7 @@ impl ValueHistory {
     }
 
     /// Whether it has a change of a table for which it has this `horizon`.
-    pub(super) fn has(&self, stamp: Stamp, horizon: u64) -> bool {
+    pub(super) fn contains(&self, stamp: Stamp, horizon: u64) -> bool {
         stamp.epoch.term < horizon || stamp.index <= self.last(stamp.epoch)
     }
 
@@ -69,7 +69,7 @@ impl ValueHistory {
 
     /// Whether it has the changes of another history that are committed: those up to a stamp.
     pub(super) fn covers_committed(&self, other: &Self, committed: Stamp) -> bool {
-        self.covers_each(other, |changes| match changes.epoch() == committed.epoch.short() {
+        self.covers_each(other, |changes| match changes.epoch() == committed.epoch.compact() {
             true => changes.last.min(committed.index),
             false if changes.term <= committed.epoch.term => changes.last,
             false => 0,
@@ -78,12 +78,13 @@ impl ValueHistory {
 
     fn covers_each(&self, other: &Self, needed: impl Fn(&EpochChanges) -> u64) -> bool {
         let horizon = self.horizon_for(other);
-        let has = |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it.epoch());
+        let is_covered =
+            |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it.epoch());
         // The other history no longer names the changes before its horizon, so they can't be compared one by one.
-        let reaches = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
+        let term_bound = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
         other.origins.iter().all(|origin| self.has_origin(origin.id))
-            && other.horizon_for(other) <= reaches
-            && other.epochs.iter().all(has)
+            && other.horizon_for(other) <= term_bound
+            && other.epochs.iter().all(is_covered)
     }
 
     /// The same on all nodes whose table has this history, and was last taken over in `epoch`.
@@ -91,7 +92,7 @@ impl ValueHistory {
         let mut hash = Xxh3::new();
         let origins = self.origins.iter().flat_map(|it| [it.id, it.horizon]);
         let epochs = self.epochs.iter().flat_map(|it| [it.term, it.owner, it.last]);
-        let (term, owner) = epoch.short();
+        let (term, owner) = epoch.compact();
         origins.chain(epochs).chain([term, owner]).for_each(|it| hash.update(&it.to_le_bytes()));
         hash.digest()
     }
@@ -106,16 +107,16 @@ impl ValueHistory {
 impl ValueHistory {
     /// Adds a change, with all earlier ones of its epoch.
     pub(super) fn add(&mut self, Stamp { epoch, index }: Stamp) {
-        let (term, owner) = epoch.short();
+        let (term, owner) = epoch.compact();
         self.add_changes(EpochChanges { term, owner, last: index });
     }
 
     fn add_changes(&mut self, changes: EpochChanges) {
         match self.epochs.binary_search_by_key(&changes.epoch(), EpochChanges::epoch) {
-            Ok(at) => self.epochs[at].last = changes.last.max(self.epochs[at].last),
-            Err(at) => {
+            Ok(index) => self.epochs[index].last = changes.last.max(self.epochs[index].last),
+            Err(index) => {
                 self.epochs.reserve_exact(1);
-                self.epochs.insert(at, changes);
+                self.epochs.insert(index, changes);
             }
         }
         if self.epochs.len() > HISTORY_EPOCHS_MAX {
@@ -126,10 +127,12 @@ impl ValueHistory {
 
     pub(super) fn add_origin(&mut self, origin: HistoryOrigin) {
         match self.origins.binary_search_by_key(&origin.id, |it| it.id) {
-            Ok(at) => self.origins[at].horizon = origin.horizon.max(self.origins[at].horizon),
-            Err(at) => {
+            Ok(index) => {
+                self.origins[index].horizon = origin.horizon.max(self.origins[index].horizon)
+            }
+            Err(index) => {
                 self.origins.reserve_exact(1);
-                self.origins.insert(at, origin);
+                self.origins.insert(index, origin);
                 self.origins.truncate(HISTORY_ORIGINS_MAX);
             }
         }

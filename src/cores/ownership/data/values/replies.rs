@@ -5,34 +5,34 @@
 //! other operations it is only known that they may have run.
 use crate::protocol::ids::Epoch;
 use crate::protocol::message::OperationId;
-use crate::protocol::peer::{ReplyCopy, ValuesCopy};
-use crate::protocol::time::{Millis, PARKED_MS};
+use crate::protocol::peer::{ReplySnapshot, ValuesSnapshot};
+use crate::protocol::time::{Millis, PARKED_TIMEOUT_MS};
 use crate::protocol::value::ValueReply;
 use crate::small_map::SmallMap;
 
 /// How long a reply is kept. The operation's sender has given up by then.
-pub const REPLY_MS: u64 = 2 * PARKED_MS;
+pub const REPLY_TTL_MS: u64 = 2 * PARKED_TIMEOUT_MS;
 
 #[derive(Clone, Debug)]
-struct KeptReply {
+struct CachedReply {
     reply: Option<ValueReply>,
-    until: Millis,
+    expires_at: Millis,
 }
 
-impl KeptReply {
-    fn weight(&self) -> usize {
-        size_of::<(OperationId, Self)>() + self.reply.as_ref().map_or(0, ValueReply::bytes)
+impl CachedReply {
+    fn memory_size(&self) -> usize {
+        size_of::<(OperationId, Self)>() + self.reply.as_ref().map_or(0, ValueReply::size_bytes)
     }
 }
 
 /// The replies of a table, by operation.
 #[derive(Clone, Debug)]
-pub struct KeptReplies {
-    by_operation: SmallMap<OperationId, KeptReply>,
+pub struct ReplyCache {
+    by_operation: SmallMap<OperationId, CachedReply>,
     bytes: usize,
 }
 
-impl KeptReplies {
+impl ReplyCache {
     pub(super) const fn new() -> Self {
         Self { by_operation: SmallMap::new(), bytes: 0 }
     }
@@ -45,63 +45,69 @@ impl KeptReplies {
         self.bytes
     }
 
-    pub(super) fn is_weighed(&self) -> bool {
-        self.bytes == self.by_operation.values().map(KeptReply::weight).sum::<usize>()
+    pub(super) fn is_size_consistent(&self) -> bool {
+        self.bytes == self.by_operation.values().map(CachedReply::memory_size).sum::<usize>()
     }
 
     /// Whether an operation has run, or may have.
-    pub fn has(&self, operation: OperationId) -> bool {
+    pub fn contains(&self, operation: OperationId) -> bool {
         self.by_operation.contains_key(&operation)
     }
 
     /// The reply of an operation that counts.
-    pub fn of(&self, operation: OperationId) -> Option<&ValueReply> {
+    pub fn get(&self, operation: OperationId) -> Option<&ValueReply> {
         self.by_operation.get(&operation)?.reply.as_ref()
     }
 
     /// All of them.
-    pub fn copies(&self, now: Millis) -> impl Iterator<Item = ReplyCopy> {
-        self.by_operation.iter().map(move |(operation, kept)| ReplyCopy {
+    pub fn snapshot_entries(&self, now: Millis) -> impl Iterator<Item = ReplySnapshot> {
+        self.by_operation.iter().map(move |(operation, cached)| ReplySnapshot {
             operation: *operation,
-            reply: kept.reply.clone(),
-            ttl_ms: kept.until.since(now),
+            reply: cached.reply.clone(),
+            ttl_ms: cached.expires_at.since(now),
         })
     }
 
     /// Adds the replies of a change or a copy to those of a table of this `epoch`.
-    pub(super) fn merge(&mut self, copy: &ValuesCopy, epoch: Epoch, lowest: u64, now: Millis) {
-        if copy.epoch > epoch {
-            self.by_operation.values_mut().for_each(|kept| kept.reply = None);
-            self.weigh();
+    pub(super) fn merge(
+        &mut self,
+        snapshot: &ValuesSnapshot,
+        epoch: Epoch,
+        lowest_pending: u64,
+        now: Millis,
+    ) {
+        if snapshot.epoch > epoch {
+            self.by_operation.values_mut().for_each(|cached| cached.reply = None);
+            self.recompute_size();
         }
-        for ReplyCopy { operation, reply, ttl_ms } in &copy.replies {
-            self.forget_before(OperationId { number: lowest, ..*operation });
-            let reply = reply.as_ref().filter(|_| copy.epoch >= epoch);
-            if reply.is_some() || !self.has(*operation) {
-                let kept = KeptReply { reply: reply.cloned(), until: now + *ttl_ms };
-                self.bytes += kept.weight();
+        for ReplySnapshot { operation, reply, ttl_ms } in &snapshot.replies {
+            self.remove_before(OperationId { number: lowest_pending, ..*operation });
+            let reply = reply.as_ref().filter(|_| snapshot.epoch >= epoch);
+            if reply.is_some() || !self.contains(*operation) {
+                let cached = CachedReply { reply: reply.cloned(), expires_at: now + *ttl_ms };
+                self.bytes += cached.memory_size();
                 self.bytes -=
-                    self.by_operation.insert(*operation, kept).map_or(0, |it| it.weight());
+                    self.by_operation.insert(*operation, cached).map_or(0, |it| it.memory_size());
             }
         }
     }
 
     /// Forgets the earlier operations of a gateway.
-    fn forget_before(&mut self, lowest: OperationId) {
-        let before_all = OperationId { number: 0, ..lowest };
+    fn remove_before(&mut self, lowest_pending: OperationId) {
+        let lower_bound = OperationId { number: 0, ..lowest_pending };
         loop {
-            let first = self.by_operation.behind(&before_all).next().map(|(first, _)| *first);
-            let Some(first) = first.filter(|first| *first < lowest) else { return };
-            self.bytes -= self.by_operation.remove(&first).map_or(0, |kept| kept.weight());
+            let first = self.by_operation.iter_after(&lower_bound).next().map(|(first, _)| *first);
+            let Some(first) = first.filter(|first| *first < lowest_pending) else { return };
+            self.bytes -= self.by_operation.remove(&first).map_or(0, |cached| cached.memory_size());
         }
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
-        self.by_operation.retain(|_, kept| kept.until > now);
-        self.weigh();
+        self.by_operation.retain(|_, cached| cached.expires_at > now);
+        self.recompute_size();
     }
 
-    fn weigh(&mut self) {
-        self.bytes = self.by_operation.values().map(KeptReply::weight).sum();
+    fn recompute_size(&mut self) {
+        self.bytes = self.by_operation.values().map(CachedReply::memory_size).sum();
     }
 }

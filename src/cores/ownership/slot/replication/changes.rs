@@ -1,6 +1,6 @@
 //! Writes the log of an owned slot: opens it when the slot is won, and adds each change.
-use crate::ownership::slot::host::{SlotContext, SlotHost};
-use crate::ownership::slot::log::{ChangePlace, Log};
+use crate::ownership::slot::log::{ChangeTarget, Log};
+use crate::ownership::slot::node_state::{NodeState, SlotContext};
 use crate::ownership::slot::owned::OwnedSlot;
 use crate::ownership::slot::values::OwnedValues;
 use crate::protocol::channel::Channel;
@@ -11,15 +11,15 @@ use crate::protocol::time::Millis;
 
 impl OwnedSlot<'_> {
     /// Makes the next change, and logs it. `place` is what is shown when the change is committed. Returns its index.
-    pub(crate) fn make(
+    pub(crate) fn apply_change(
         &mut self,
         change: Change,
-        place: Option<ChangePlace>,
+        target: Option<ChangeTarget>,
         cx: &mut SlotContext<'_>,
     ) -> u64 {
         let (_, index) = self.next_index();
-        self.change(cx.node, |holding| holding.apply(&change, cx.now));
-        self.log_change(index, change, place, cx);
+        self.update_data(cx.node, |data| data.apply(&change, cx.now));
+        self.log_change(index, change, target, cx);
         index
     }
 
@@ -29,99 +29,97 @@ impl OwnedSlot<'_> {
         &mut self,
         index: u64,
         change: Change,
-        place: Option<ChangePlace>,
+        target: Option<ChangeTarget>,
         cx: &mut SlotContext<'_>,
     ) {
         let (slot, epoch) = (self.id, self.epoch);
-        let Some(log) = self.log(cx) else { return };
-        let (change, committed) = (log.push(index, change, place), log.committed());
-        cx.node.journal.change(slot, (epoch, index), committed, &change);
-        cx.node.agenda.unsent.insert(slot);
-        cx.node.agenda.unheld.insert(slot);
+        let Some(log) = self.log_or_open(cx) else { return };
+        let (change, committed) = (log.push(index, change, target), log.committed());
+        cx.node.journal.append_change(slot, (epoch, index), committed, &change);
+        cx.node.pending.unsent.insert(slot);
+        cx.node.pending.unacked.insert(slot);
     }
 
     /// Notes that the gateway of an operation is to be told when the last change is committed.
-    pub(crate) fn tell_last(&mut self, operation: OperationId) {
-        self.log_mut().into_iter().for_each(|log| log.tell_last(operation));
+    pub(crate) fn add_waiter_to_last(&mut self, operation: OperationId) {
+        self.log_mut().into_iter().for_each(|log| log.add_waiter_to_last(operation));
     }
 
     /// The log. It is opened now if nothing was ever held of the slot.
-    pub(crate) fn log(&mut self, cx: &mut SlotContext<'_>) -> Option<&mut Log> {
-        if self.notes.log.is_none() {
+    pub(crate) fn log_or_open(&mut self, cx: &mut SlotContext<'_>) -> Option<&mut Log> {
+        if self.state.log.is_none() {
             self.open_log(true, cx.now, cx.node);
         }
         self.log_mut()
     }
 
-    /// Begins the log. `founded`: nothing was ever held of the slot.
-    pub(crate) fn open_log(&mut self, founded: bool, now: Millis, node: &mut SlotHost) {
-        debug_assert!(
-            self.holding().is_some(),
-            "logs are looked for among the slots that are held"
-        );
+    /// Begins the log. `started_empty`: nothing was ever held of the slot.
+    pub(crate) fn open_log(&mut self, started_empty: bool, now: Millis, node: &mut NodeState) {
+        debug_assert!(self.data().is_some(), "logs are looked for among the slots that are held");
         let unsynced = &mut node.journal.unsynced;
-        self.notes.log = Some(Box::new(Log::new(founded, unsynced.is_on())));
+        self.state.log = Some(Box::new(Log::new(started_empty, unsynced.is_enabled())));
         unsynced.add(self.id);
-        self.plan_followers(now, node);
+        self.assign_followers(now, node);
     }
 
     /// Logs everything that is held and isn't known to be committed, as if it were new.
-    pub(crate) fn log_uncommitted(&mut self, cx: &mut SlotContext<'_>) {
-        let streams = self.holding().into_iter().flat_map(|holding| holding.streams());
+    pub(crate) fn relog_uncommitted(&mut self, cx: &mut SlotContext<'_>) {
+        let streams = self.data().into_iter().flat_map(|data| data.streams());
         let publications = streams.flat_map(|(channel, stream)| {
             let entries = stream.uncommitted();
             entries.map(move |entry| (channel.clone(), entry.publication.position()))
         });
         for (channel, position) in publications.collect::<Vec<_>>() {
-            self.log_again(&channel, position, cx);
+            self.relog_publication(&channel, position, cx);
         }
-        let records = self.holding().into_iter().flat_map(|holding| holding.users());
+        let records = self.data().into_iter().flat_map(|data| data.users());
         let changes = records.flat_map(|(user, record)| {
             record.uncommitted().map(move |stamped| (user.clone(), stamped.clone()))
         });
         for (user, stamped) in changes.collect::<Vec<_>>() {
-            self.log_user_again(&user, stamped, cx);
+            self.relog_user_change(&user, stamped, cx);
         }
-        if cx.node.outlook.has_older_nodes {
-            OwnedValues(self).log_taken_over(cx);
+        if cx.node.cluster.has_older_nodes {
+            OwnedValues(self).log_inherited(cx);
         }
     }
 
     /// Logs a publication under the name that it has, unless it is waiting to be committed.
-    pub(crate) fn log_again(
+    pub(crate) fn relog_publication(
         &mut self,
         channel: &Channel,
         position: Position,
         cx: &mut SlotContext<'_>,
     ) {
-        if self.notes.waiting_for(position).is_some() {
+        if self.state.find_uncommitted(position).is_some() {
             return;
         }
-        let Some(holding) = self.holding() else { return };
-        let Some(stream) = holding.stream(channel) else { return };
+        let Some(data) = self.data() else { return };
+        let Some(stream) = data.stream(channel) else { return };
         let Some((follows, entry)) = stream.entry(position.offset) else { return };
-        let key = holding.keys().find(entry.operation).cloned();
-        let event = holding.events().of_publication(channel, position).map(Box::new);
-        let (options, follows, entry) = (stream.options(), Some(follows), entry.copy(cx.now));
+        let key = data.idempotency_keys().find(entry.operation).cloned();
+        let event = data.events().publication_stamp(channel, position).map(Box::new);
+        let (options, follows, entry) =
+            (stream.options(), Some(follows), entry.to_snapshot(cx.now));
         let (_, index) = self.next_index();
-        let place = Some(ChangePlace::Stream(channel.clone(), position));
+        let target = Some(ChangeTarget::Stream(channel.clone(), position));
         let channel = channel.clone();
         let change = Change::Publish { channel, options, follows, entry, key, event };
-        self.log_change(index, change, place, cx);
+        self.log_change(index, change, target, cx);
     }
 
     /// Takes in that the data has grown beside the log. Followers then need new copies.
-    pub(crate) fn take_in_growth(&mut self, cx: &mut SlotContext<'_>) {
-        if let Some(log) = self.notes.log.as_deref_mut() {
-            log.outdate();
-            cx.node.journal.unsynced.add_anew(self.id);
-        } else if self.holding().is_some_and(|holding| !holding.is_empty()) {
+    pub(crate) fn handle_merged_data(&mut self, cx: &mut SlotContext<'_>) {
+        if let Some(log) = self.state.log.as_deref_mut() {
+            log.invalidate_snapshots();
+            cx.node.journal.unsynced.invalidate_in_flight(self.id);
+        } else if self.data().is_some_and(|data| !data.is_empty()) {
             self.open_log(false, cx.now, cx.node);
         }
-        self.log_uncommitted(cx);
-        cx.node.agenda.unfollowed.insert(self.id);
-        cx.node.agenda.unreviewed.insert(self.id);
-        self.adopt_loose(cx);
-        self.look_for_events(cx.node);
+        self.relog_uncommitted(cx);
+        cx.node.pending.needs_snapshot.insert(self.id);
+        cx.node.pending.to_reconcile.insert(self.id);
+        self.reappend_detached(cx);
+        self.schedule_events(cx.node);
     }
 }

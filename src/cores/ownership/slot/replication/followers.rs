@@ -2,236 +2,266 @@
 //! that stands in for a silent follower.
 use std::collections::BTreeMap;
 
-use crate::ownership::data::holding::Holding;
-use crate::ownership::slot::host::{SlotContext, SlotHost};
-use crate::ownership::slot::log::{Follower, Log};
+use crate::ownership::data::slot_data::SlotData;
+use crate::ownership::slot::log::{FollowerProgress, Log};
+use crate::ownership::slot::node_state::{NodeState, SlotContext};
 use crate::ownership::slot::owned::OwnedSlot;
 use crate::protocol::ids::{Incarnation, Slot};
-use crate::protocol::peer::{FollowedSlot, HeldCopy, SlotTail, SlotTerm, TailAck};
+use crate::protocol::peer::{FollowAck, FollowRequest, SlotTail, SlotTerm, TailAck};
 use crate::protocol::time::Millis;
 
 /// If a follower acknowledges nothing for this long while a commit waits, another node stands in for it.
-pub const SILENT_FOLLOWER_MS: u64 = 250;
+pub const FOLLOWER_TIMEOUT_MS: u64 = 250;
 /// If a follower is silent for this long, its spare gets a whole copy.
-const SPARE_FOLLOWS_MS: u64 = 3_000;
+const PROMOTE_SUBSTITUTE_MS: u64 = 3_000;
 /// Longest pause before changes are sent again to a silent follower.
 const RETRY_MS_MAX: u64 = 2_000;
 /// How often followers that have no whole copy yet are asked again to pull one.
-const FOLLOW_AGAIN_MS: u64 = 1_000;
+const SNAPSHOT_RETRY_MS: u64 = 1_000;
 /// A follower that says that it missed changes gets them again, but not more often than this.
-const MISSED_AGAIN_MS: u64 = 100;
+const RETRANSMIT_INTERVAL_MS: u64 = 100;
 
 impl OwnedSlot<'_> {
     /// Chooses the followers. Call this when the outlook has changed, too.
-    pub(crate) fn plan_followers(&mut self, now: Millis, node: &mut SlotHost) {
+    pub(crate) fn assign_followers(&mut self, now: Millis, node: &mut NodeState) {
         let slot = self.id;
-        self.log_mut().into_iter().for_each(|log| log.plan_followers(slot, now, node));
+        self.log_mut().into_iter().for_each(|log| log.assign_followers(slot, now, node));
     }
 
     /// Notes which changes a follower holds.
-    pub(crate) fn note_held(&mut self, from: Incarnation, ack: TailAck, cx: &mut SlotContext<'_>) {
-        let Some(log) = self.notes.log.as_deref_mut() else { return };
+    pub(crate) fn handle_ack(&mut self, from: Incarnation, ack: TailAck, cx: &mut SlotContext<'_>) {
+        let Some(log) = self.state.log.as_deref_mut() else { return };
         let last = log.last();
         let Some(follower) = log.followers.get_mut(&from) else { return };
         if follower.from != ack.from || ack.index > last {
             return;
         }
-        let was_silent = follower.silent_ms(cx.now) >= SILENT_FOLLOWER_MS;
+        let was_unresponsive = follower.unresponsive_ms(cx.now) >= FOLLOWER_TIMEOUT_MS;
         if ack.index > follower.acked {
             // The follower may hold more than what was sent to it again.
             follower.sent = follower.sent.max(ack.index);
-            (follower.acked, follower.since, follower.retry_ms) = (ack.index, cx.now, 0);
-            follower.shown_after = ack.shown_after;
-            cx.node.agenda.unsent.insert(self.id);
+            (follower.acked, follower.waiting_since, follower.retry_ms) = (ack.index, cx.now, 0);
+            follower.delivered_after = ack.delivered_after;
+            cx.node.pending.unsent.insert(self.id);
         }
-        if ack.behind && cx.now.since(follower.since) >= MISSED_AGAIN_MS {
+        if ack.has_gap && cx.now.since(follower.waiting_since) >= RETRANSMIT_INTERVAL_MS {
             // Changes were lost on the way. They are sent again, but not for each answer.
-            (follower.sent, follower.since) = (follower.acked, cx.now);
-            cx.node.agenda.unsent.insert(self.id);
+            (follower.sent, follower.waiting_since) = (follower.acked, cx.now);
+            cx.node.pending.unsent.insert(self.id);
         }
-        log.shorten();
-        if was_silent && cx.node.registry.is_active() {
-            log.plan_followers(self.id, cx.now, cx.node);
+        log.compact();
+        if was_unresponsive && cx.node.registry.is_active() {
+            log.assign_followers(self.id, cx.now, cx.node);
         }
-        if cx.node.agenda.unready.contains(&self.id) {
-            cx.node.agenda.unreviewed.insert(self.id);
+        if cx.node.pending.awaiting_replicas.contains(&self.id) {
+            cx.node.pending.to_reconcile.insert(self.id);
         }
         self.try_commit(cx);
     }
 
     /// Notes that a follower has a whole copy.
-    pub(crate) fn note_followed(
+    pub(crate) fn handle_snapshot_ack(
         &mut self,
         from: Incarnation,
-        copy: HeldCopy,
+        snapshot: FollowAck,
         cx: &mut SlotContext<'_>,
     ) {
         let follower = self.log_mut().and_then(|log| log.followers.get_mut(&from));
-        let asked = |it: &&mut Follower| it.number == copy.number && !it.spare;
-        if let Some(follower) = follower.filter(asked) {
-            follower.followed = copy.number;
+        let is_requested =
+            |it: &&mut FollowerProgress| it.snapshot_id == snapshot.number && !it.is_substitute;
+        if let Some(follower) = follower.filter(is_requested) {
+            follower.acked_snapshot_id = snapshot.number;
             self.try_commit(cx);
-            self.plan_followers(cx.now, cx.node);
+            self.assign_followers(cx.now, cx.node);
         }
     }
 }
 
 impl Log {
     /// Chooses the followers of the slot. Call this when the outlook has changed, too.
-    pub(crate) fn plan_followers(&mut self, slot: Slot, now: Millis, node: &mut SlotHost) {
-        let SlotHost { me, outlook, agenda, registry, .. } = node;
-        let targets = outlook.targets(*me, slot);
+    pub(crate) fn assign_followers(&mut self, slot: Slot, now: Millis, node: &mut NodeState) {
+        let NodeState { me, cluster, pending, registry, .. } = node;
+        let targets = cluster.replication_targets(*me, slot);
         // A dead node holds nothing any more, whatever it has acknowledged.
-        self.followers.retain(|node, _| outlook.lives(*node));
+        self.followers.retain(|node, _| cluster.is_live(*node));
         for node in &targets {
             match self.followers.get_mut(node) {
-                Some(follower) if !follower.spare => continue,
+                Some(follower) if !follower.is_substitute => continue,
                 Some(_) => self.promote(*node),
                 None => self.add_follower(*node, false, now),
             }
-            agenda.unfollowed.insert(slot);
+            pending.needs_snapshot.insert(slot);
         }
         // Nodes that held copies before count until all new followers have whole copies. A replica that stands in for a
         // silent follower stays until that one answers.
-        let is_silent =
-            |it: &Follower| registry.is_active() && it.silent_ms(now) >= SILENT_FOLLOWER_MS;
-        let is_able =
-            |node| self.followers.get(node).is_some_and(|it| it.is_whole() && !is_silent(it));
-        if targets.iter().all(is_able) {
-            self.followers.retain(|node, follower| targets.contains(node) || follower.spare);
+        let is_unresponsive = |it: &FollowerProgress| {
+            registry.is_active() && it.unresponsive_ms(now) >= FOLLOWER_TIMEOUT_MS
+        };
+        let is_ready = |node| {
+            self.followers.get(node).is_some_and(|it| it.is_full_replica() && !is_unresponsive(it))
+        };
+        if targets.iter().all(is_ready) {
+            self.followers
+                .retain(|node, follower| targets.contains(node) || follower.is_substitute);
         }
         if registry.is_active() {
-            agenda.unreviewed.insert(slot);
+            pending.to_reconcile.insert(slot);
         }
-        agenda.unsent.insert(slot);
-        agenda.unheld.insert(slot);
+        pending.unsent.insert(slot);
+        pending.unacked.insert(slot);
     }
 
     /// Sends changes again to silent followers. If a commit waits for one, the next node of the ring stands
     /// in for it.
-    pub(crate) fn check_silent_followers(&mut self, slot: Slot, now: Millis, node: &mut SlotHost) {
-        let SlotHost { me, outlook, agenda, counts, registry, .. } = node;
-        let mut silent = 0;
-        let mut spare = None;
+    pub(crate) fn check_unresponsive_followers(
+        &mut self,
+        slot: Slot,
+        now: Millis,
+        node: &mut NodeState,
+    ) {
+        let NodeState { me, cluster, pending, counters, registry, .. } = node;
+        let mut longest_unresponsive_ms = 0;
+        let mut substitute = None;
         for (node, follower) in &mut self.followers {
-            let silent_ms = follower.silent_ms(now);
-            if follower.spare {
-                spare = Some(*node);
+            let unresponsive_ms = follower.unresponsive_ms(now);
+            if follower.is_substitute {
+                substitute = Some(*node);
             } else {
-                silent = silent.max(silent_ms);
+                longest_unresponsive_ms = longest_unresponsive_ms.max(unresponsive_ms);
             }
-            if silent_ms >= SILENT_FOLLOWER_MS && now.since(follower.tried) >= follower.retry_ms {
-                (follower.sent, follower.tried) = (follower.acked, now);
-                let doubled = follower.retry_ms.max(SILENT_FOLLOWER_MS / 2) * 2;
+            if unresponsive_ms >= FOLLOWER_TIMEOUT_MS
+                && now.since(follower.retried_at) >= follower.retry_ms
+            {
+                (follower.sent, follower.retried_at) = (follower.acked, now);
+                let doubled = follower.retry_ms.max(FOLLOWER_TIMEOUT_MS / 2) * 2;
                 follower.retry_ms = doubled.min(RETRY_MS_MAX);
-                agenda.unsent.insert(slot);
+                pending.unsent.insert(slot);
             }
         }
-        if silent < SILENT_FOLLOWER_MS || self.uncommitted() == 0 {
+        if longest_unresponsive_ms < FOLLOWER_TIMEOUT_MS || self.uncommitted_len() == 0 {
             return;
         }
         if registry.is_active() {
-            agenda.unreviewed.insert(slot);
+            pending.to_reconcile.insert(slot);
         }
-        match spare {
+        match substitute {
             None => {
-                let free = |node: &Incarnation| {
-                    *node != *me && outlook.lives(*node) && !self.followers.contains_key(node)
+                let is_available = |node: &Incarnation| {
+                    *node != *me && cluster.is_live(*node) && !self.followers.contains_key(node)
                 };
-                if let Some(node) = outlook.placement.preference(slot).find(free) {
+                if let Some(node) = cluster.placement.preference_list(slot).find(is_available) {
                     self.add_follower(node, true, now);
-                    counts.spares += 1;
-                    agenda.unsent.insert(slot);
+                    counters.substitutes_added += 1;
+                    pending.unsent.insert(slot);
                 }
             }
-            Some(node) if silent >= SPARE_FOLLOWS_MS => {
+            Some(node) if longest_unresponsive_ms >= PROMOTE_SUBSTITUTE_MS => {
                 self.promote(node);
-                agenda.unfollowed.insert(slot);
+                pending.needs_snapshot.insert(slot);
             }
             Some(_) => {}
         }
     }
 
-    /// Adds the followers that have no whole copy and are to be asked now to pull one. `sends`: whether a copy is on its
-    /// way to a node. `holding`: the owner's data, whose values it took over at the index `taken_over`.
+    /// Adds the followers that have no whole copy and are to be asked now to pull one. `is_sending`: whether a copy is on its
+    /// way to a node. `holding`: the owner's data, whose values it took over at the index `takeover_index`.
     /// Returns whether all followers have whole copies.
-    pub(crate) fn ask_to_follow(
+    pub(crate) fn request_snapshots(
         &mut self,
-        (SlotTerm { slot, term }, holding, taken_over): (SlotTerm, &Holding, u64),
-        sends: impl Fn(Incarnation) -> bool,
+        (SlotTerm { slot, term }, data, takeover_index): (SlotTerm, &SlotData, u64),
+        is_sending: impl Fn(Incarnation) -> bool,
         now: Millis,
-        asked: &mut BTreeMap<Incarnation, Vec<FollowedSlot>>,
+        requests: &mut BTreeMap<Incarnation, Vec<FollowRequest>>,
     ) -> bool {
-        let committed = self.uncommitted() == 0;
-        let mut all = true;
+        let committed = self.uncommitted_len() == 0;
+        let mut all_complete = true;
         for (node, follower) in &mut self.followers {
-            if follower.is_whole() || follower.spare {
+            if follower.is_full_replica() || follower.is_substitute {
                 continue;
             }
-            all = false;
-            let lately = follower.asked.is_some_and(|at| now.since(at) < FOLLOW_AGAIN_MS);
+            all_complete = false;
+            let recent =
+                follower.snapshot_requested_at.is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS);
             // A follower that has yet to get what this owner took over would pull a copy that it may have.
-            let is_early =
-                follower.acked < taken_over && follower.silent_ms(now) < SILENT_FOLLOWER_MS;
-            if !lately && !is_early && !sends(*node) {
-                follower.asked = Some(now);
-                let (number, digest) = (follower.number, holding.digest());
-                let urgent = follower.urgent == number;
-                let followed = FollowedSlot { slot, term, number, digest, committed, urgent };
-                asked.entry(*node).or_default().push(followed);
+            let is_early = follower.acked < takeover_index
+                && follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
+            if !recent && !is_early && !is_sending(*node) {
+                follower.snapshot_requested_at = Some(now);
+                let (snapshot_id, digest) = (follower.snapshot_id, data.digest());
+                let urgent = follower.urgent_snapshot_id == snapshot_id;
+                let followed =
+                    FollowRequest { slot, term, number: snapshot_id, digest, committed, urgent };
+                requests.entry(*node).or_default().push(followed);
             }
         }
-        all
+        all_complete
     }
 
-    /// Adds the changes that followers lack. `one_is_enough`: a change is committed as soon as one follower holds it.
-    pub(crate) fn gather_tails(
+    /// Adds the changes that followers lack. `one_follower_commits`: a change is committed as soon as one follower holds it.
+    pub(crate) fn collect_tails(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,
-        one_is_enough: bool,
+        one_follower_commits: bool,
         now: Millis,
         tails: &mut BTreeMap<Incarnation, Vec<SlotTail>>,
     ) {
-        let (committed, they_show) = (self.committed(), self.lets_followers_show());
+        let (committed, allows_early_delivery) = (self.committed(), self.allows_early_delivery());
         for node in self.followers.keys().copied().collect::<Vec<_>>() {
-            let (after, changes) = self.next(node, now);
+            let (after, changes) = self.next_changes(node, now);
             let Some(follower) = self.followers.get_mut(&node) else { continue };
             if changes.is_empty() {
                 continue;
             }
-            let enough = one_is_enough && they_show && follower.is_whole();
-            if enough {
-                self.maybe_shown = self.maybe_shown.max(follower.sent);
+            let commits_on_receipt =
+                one_follower_commits && allows_early_delivery && follower.is_full_replica();
+            if commits_on_receipt {
+                self.maybe_delivered = self.maybe_delivered.max(follower.sent);
             }
             let from = follower.from;
-            let tail = SlotTail { slot, term, from, after, changes, committed, enough };
+            let tail = SlotTail {
+                slot,
+                term,
+                from,
+                after,
+                changes,
+                committed,
+                commit_on_receipt: commits_on_receipt,
+            };
             tails.entry(node).or_default().push(tail);
         }
     }
 
     /// Adds what followers are told if only a commit is new.
-    pub(crate) fn gather_commits(
+    pub(crate) fn collect_commits(
         &self,
         SlotTerm { slot, term }: SlotTerm,
-        told: &mut BTreeMap<Incarnation, Vec<SlotTail>>,
+        tails: &mut BTreeMap<Incarnation, Vec<SlotTail>>,
     ) {
         for (node, follower) in self.followers.iter().filter(|(_, f)| f.retry_ms == 0) {
             let (from, after) = (follower.from, follower.sent);
-            let (changes, committed, enough) = (vec![], self.committed(), false);
-            let tail = SlotTail { slot, term, from, after, changes, committed, enough };
-            told.entry(*node).or_default().push(tail);
+            let (changes, committed, commits_on_receipt) = (vec![], self.committed(), false);
+            let tail = SlotTail {
+                slot,
+                term,
+                from,
+                after,
+                changes,
+                committed,
+                commit_on_receipt: commits_on_receipt,
+            };
+            tails.entry(*node).or_default().push(tail);
         }
     }
 
     /// Whether all nodes that are to hold the slot have it up to this change.
-    pub(crate) fn is_replicated(&self, slot: Slot, index: u64, node: &SlotHost) -> bool {
-        let targets = node.outlook.targets(node.me, slot);
-        let holds = |node: &Incarnation| {
-            self.followers.get(node).is_some_and(|f| f.is_whole() && f.acked >= index)
+    pub(crate) fn is_replicated(&self, slot: Slot, index: u64, node: &NodeState) -> bool {
+        let targets = node.cluster.replication_targets(node.me, slot);
+        let is_caught_up = |node: &Incarnation| {
+            self.followers.get(node).is_some_and(|f| f.is_full_replica() && f.acked >= index)
         };
-        self.is_settled()
+        self.has_committed_inherited()
             && self.committed() >= index
-            && targets.iter().all(holds)
-            && self.committed_copies() >= node.outlook.required()
+            && targets.iter().all(is_caught_up)
+            && self.committed_replicas() >= node.cluster.required_replicas()
     }
 }

@@ -4,41 +4,43 @@ use std::sync::Arc;
 
 use crate::mutant::{Rule, without};
 use crate::ownership::data::stream::Stream;
-use crate::ownership::slot::host::SlotContext;
-use crate::ownership::slot::log::ChangePlace;
+use crate::ownership::slot::log::ChangeTarget;
+use crate::ownership::slot::node_state::SlotContext;
 use crate::ownership::slot::owned::OwnedSlot;
-use crate::ownership::slot::values::{JudgedOperation, OwnedValues};
+use crate::ownership::slot::values::{OwnedValues, SequencedOperation};
 use crate::protocol::channel::{Channel, ChannelOptions};
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::{Incarnation, Position};
 use crate::protocol::message::{Message, OperationId};
-use crate::protocol::peer::{Body, Change, EntryCopy, Lane, Operation, Outcome, PeerFrame};
+use crate::protocol::peer::{
+    Change, EntrySnapshot, Lane, Operation, OperationBody, Outcome, PeerFrame,
+};
 use crate::protocol::user::Stamp;
 
 /// The state of an operation that has come again.
-pub(super) enum Repeated {
+pub(super) enum DedupResult {
     /// It has this outcome.
-    Known(Outcome),
+    Done(Outcome),
     /// Its sender is told once it is committed.
-    Waits,
+    Pending,
     /// It wasn't applied: it is applied now.
     New,
 }
 
-impl Repeated {
+impl DedupResult {
     /// Its outcome, if that is known now.
     pub(super) fn outcome(self) -> Option<Outcome> {
         match self {
-            Self::Known(outcome) => Some(outcome),
-            Self::Waits | Self::New => None,
+            Self::Done(outcome) => Some(outcome),
+            Self::Pending | Self::New => None,
         }
     }
 
     /// Turns the outcome of a change into that of a publication that has no position.
-    pub(super) fn of_publication(self) -> Self {
+    pub(super) fn into_published(self) -> Self {
         match self {
-            Self::Known(Outcome::Changed { copies }) => {
-                Self::Known(Outcome::Published { position: None, copies })
+            Self::Done(Outcome::Changed { replicas }) => {
+                Self::Done(Outcome::Published { position: None, replicas })
             }
             other => other,
         }
@@ -56,148 +58,154 @@ pub(crate) struct PublicationOrigin {
 }
 
 impl OwnedSlot<'_> {
-    pub(super) fn apply(
+    pub(super) fn handle_operation(
         &mut self,
         gateway: Incarnation,
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) {
         let number = operation.number;
-        if let Some(outcome) = self.outcome_of(gateway, operation, cx) {
+        if let Some(outcome) = self.apply_in_order(gateway, operation, cx) {
             let frame = PeerFrame::Result { slot: self.id, number, outcome };
             cx.out.send(gateway, Lane::Data, frame);
         }
     }
 
     /// Applies an operation in its turn. `None`: the sender is told once the change is committed.
-    fn outcome_of(
+    fn apply_in_order(
         &mut self,
         gateway: Incarnation,
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let Operation { lowest, number, channel, options, body, .. } = operation;
+        let Operation { lowest_pending: lowest, number, channel, options, body, .. } = operation;
         let id = OperationId { gateway, number };
-        let applied = self.hold(&mut cx.node.held).applied().last(gateway);
-        let judged = self.log_mut().map_or(0, |log| log.last_judged(gateway));
-        let expected = lowest.max(applied.max(judged) + 1);
+        let applied = self.data_or_insert(&mut cx.node.slots_with_data).applied().last(gateway);
+        let decided = self.log_mut().map_or(0, |log| log.last_decided(gateway));
+        let expected = lowest.max(applied.max(decided) + 1);
         if number > expected {
             return Some(Outcome::Expected(expected));
         }
         if let Some(code) = self.log_mut().and_then(|log| log.refusal(id, lowest)) {
             return Some(Outcome::Failed(code));
         }
-        let (known, ttl_ms) = (number < expected, options.history_ttl_ms);
+        let (is_retry, ttl_ms) = (number < expected, options.history_ttl_ms);
         let outcome = match body {
-            Body::Publish { message, key } => {
-                return self.publish((id, known), (channel, options), key, message, cx);
+            OperationBody::Publish { message, key } => {
+                return self.publish((id, is_retry), (channel, options), key, message, cx);
             }
-            Body::User(change)
-                if known
+            OperationBody::User(change)
+                if is_retry
                     && self
-                        .holding()
+                        .data()
                         .and_then(|it| it.user(&channel))
-                        .is_some_and(|it| it.may_have_undone(&change)) =>
+                        .is_some_and(|it| it.may_have_overwritten(&change)) =>
             {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
-            Body::User(change) => self.change_user((id, known), (channel, ttl_ms), change, cx),
-            Body::Values(operation) => {
-                let (mut values, judged) =
-                    (OwnedValues(self), JudgedOperation { id, lowest, known });
-                if values.is_doubtful(judged) {
+            OperationBody::User(change) => {
+                self.change_user((id, is_retry), (channel, ttl_ms), change, cx)
+            }
+            OperationBody::Values(operation) => {
+                let (mut values, decided) =
+                    (OwnedValues(self), SequencedOperation { id, lowest, is_retry });
+                if values.is_in_doubt(decided) {
                     return Some(Outcome::Failed(ErrorCode::Internal));
                 }
-                values.apply(judged, &operation.request, cx)
+                values.apply(decided, &operation.request, cx)
             }
-            Body::RemoveHistory => self.remove_history((id, known), (channel, ttl_ms), cx),
-            Body::Show { message, key } => {
-                let holding = self.hold(&mut cx.node.held);
-                let is_repeat = holding.operation_of_key(&channel, &key, cx.now).is_some();
-                let outcome = self.show_once((id, known), (channel, key), message, cx);
-                let is_judged = match outcome {
+            OperationBody::RemoveHistory => {
+                self.remove_history((id, is_retry), (channel, ttl_ms), cx)
+            }
+            OperationBody::PublishTransient { message, key } => {
+                let data = self.data_or_insert(&mut cx.node.slots_with_data);
+                let is_duplicate = data.operation_of_key(&channel, &key, cx.now).is_some();
+                let outcome = self.publish_transient((id, is_retry), (channel, key), message, cx);
+                let is_decided = match outcome {
                     Some(Outcome::Failed(_)) => true,
-                    Some(Outcome::NotOwner(None)) => is_repeat,
+                    Some(Outcome::NotOwner(None)) => is_duplicate,
                     _ => false,
                 };
-                self.note_outcome(id, outcome.as_ref(), cx);
-                if is_judged {
+                self.record_outcome(id, outcome.as_ref(), cx);
+                if is_decided {
                     // As for a publication that is kept, those behind it needn't be sent again.
-                    self.log_mut().into_iter().for_each(|log| log.judge(id));
+                    self.log_mut().into_iter().for_each(|log| log.mark_decided(id));
                 }
                 return outcome;
             }
         };
-        self.note_outcome(id, outcome.as_ref(), cx);
+        self.record_outcome(id, outcome.as_ref(), cx);
         outcome
     }
 
-    /// Publishes to a channel that keeps publications, or at least their keys. `known`: this operation or a later one of
+    /// Publishes to a channel that keeps publications, or at least their keys. `is_retry`: this operation or a later one of
     /// its gateway was judged before.
     fn publish(
         &mut self,
-        (id, known): (OperationId, bool),
+        (id, is_retry): (OperationId, bool),
         (channel, options): (Channel, ChannelOptions),
         key: Option<Arc<str>>,
         message: Arc<Message>,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let holding = self.hold(&mut cx.node.held);
-        let keyed = key.as_ref().and_then(|key| holding.operation_of_key(&channel, key, cx.now));
+        let data = self.data_or_insert(&mut cx.node.slots_with_data);
+        let first_with_key =
+            key.as_ref().and_then(|key| data.operation_of_key(&channel, key, cx.now));
         // A known key also shows that the operation was applied, not refused.
-        let sure = keyed.is_some()
-            || holding.applied().has(id)
-            || self.log_mut().is_some_and(|log| log.has_judged(id));
+        let is_applied = first_with_key.is_some()
+            || data.applied().contains(id)
+            || self.log_mut().is_some_and(|log| log.is_decided(id));
         // Check the idempotency key first: such a repeat has a number of its own, which no log contains.
-        for first in keyed.into_iter().chain(known.then_some(id)) {
-            let repeated = self.repeated(&channel, first, id, cx);
-            cx.node.counts.repeated += u64::from(!matches!(repeated, Repeated::New));
-            let is_judged = match &repeated {
+        for first in first_with_key.into_iter().chain(is_retry.then_some(id)) {
+            let duplicate = self.deduplicate(&channel, first, id, cx);
+            cx.node.counters.duplicate_operations +=
+                u64::from(!matches!(duplicate, DedupResult::New));
+            let is_decided = match &duplicate {
                 // An earlier owner may have refused it, and have taken later ones.
-                Repeated::Known(Outcome::Published { position: None, .. }) if !sure => {
+                DedupResult::Done(Outcome::Published { position: None, .. }) if !is_applied => {
                     return Some(Outcome::Failed(ErrorCode::Internal));
                 }
-                Repeated::Known(Outcome::Published { .. }) | Repeated::Waits => true,
+                DedupResult::Done(Outcome::Published { .. }) | DedupResult::Pending => true,
                 // When it comes again, its key answers it. Until then, it needn't hold up those behind it.
-                Repeated::Known(Outcome::NotOwner(None)) => keyed.is_some(),
-                Repeated::Known(_) | Repeated::New => false,
+                DedupResult::Done(Outcome::NotOwner(None)) => first_with_key.is_some(),
+                DedupResult::Done(_) | DedupResult::New => false,
             };
-            if let (true, Some(log)) = (is_judged, self.log_mut()) {
-                log.judge(id);
+            if let (true, Some(log)) = (is_decided, self.log_mut()) {
+                log.mark_decided(id);
             }
-            if !matches!(repeated, Repeated::New) {
-                return repeated.outcome();
+            if !matches!(duplicate, DedupResult::New) {
+                return duplicate.outcome();
             }
         }
-        let refused = match key.is_some() && keyed.is_none() {
-            true => self.refuses_key(cx.node),
-            false => self.notes.refuses_more(self.id, true, cx.node),
+        let refusal = match key.is_some() && first_with_key.is_none() {
+            true => self.check_key_capacity(cx.node),
+            false => self.state.check_capacity(self.id, true, cx.node),
         };
-        if let Some(code) = refused {
-            if let Some(log) = self.log(cx) {
-                log.judge(id);
+        if let Some(code) = refusal {
+            if let Some(log) = self.log_or_open(cx) {
+                log.mark_decided(id);
                 log.refuse(id, code);
             }
             return Some(Outcome::Failed(code));
         }
-        if known {
+        if is_retry {
             // Later operations of the gateway were taken before this one: it was refused, and its gateway
             // taken for dead before it heard so.
-            let stream = self.hold(&mut cx.node.held).stream_mut(&channel);
-            stream.into_iter().for_each(|mut stream| stream.keep_order(id));
+            let stream = self.data_or_insert(&mut cx.node.slots_with_data).stream_mut(&channel);
+            stream.into_iter().for_each(|mut stream| stream.preserve_sender_order(id));
         }
         let origin = PublicationOrigin { operation: id, key, is_new: true };
         let position = self.append(&channel, options, origin, message, cx);
         if let Some(log) = self.log_mut() {
-            log.judge(id);
+            log.mark_decided(id);
             // There is room, because nothing else waits for this new change.
-            log.waiting_for(position).map(|waiting| waiting.tell(id.gateway, id.number));
+            log.find_uncommitted(position).map(|waiting| waiting.add_waiter(id.gateway, id.number));
         }
         None
     }
 
     /// Notes what has become of an operation that appends nothing to a stream.
-    fn note_outcome(
+    fn record_outcome(
         &mut self,
         id: OperationId,
         outcome: Option<&Outcome>,
@@ -207,65 +215,70 @@ impl OwnedSlot<'_> {
             // The gateway's next operation isn't taken before the gateway knows of the refusal. Otherwise another
             // owner would take the refused one for one that was applied.
             Some(Outcome::Failed(code)) => {
-                self.log(cx).into_iter().for_each(|log| log.refuse(id, *code));
+                self.log_or_open(cx).into_iter().for_each(|log| log.refuse(id, *code));
             }
             None
             | Some(Outcome::Changed { .. } | Outcome::Published { .. } | Outcome::Values(_)) => {
-                self.log(cx).into_iter().for_each(|log| log.judge(id));
+                self.log_or_open(cx).into_iter().for_each(|log| log.mark_decided(id));
             }
             Some(_) => {}
         }
     }
 
-    /// The operation `again` repeats `first`. Returns the outcome of `first`, as far as it is known here. Success is
+    /// The operation `retry` repeats `first`. Returns the outcome of `first`, as far as it is known here. Success is
     /// only told while enough nodes hold the publication.
-    pub(super) fn repeated(
+    pub(super) fn deduplicate(
         &mut self,
         channel: &Channel,
         first: OperationId,
-        again: OperationId,
+        retry: OperationId,
         cx: &mut SlotContext<'_>,
-    ) -> Repeated {
-        if self.holding().is_some_and(|held| held.keys().has_only_shown(channel, first)) {
-            return self.notes.done_before((first, true), again, cx.node).of_publication();
+    ) -> DedupResult {
+        if self.data().is_some_and(|data| data.idempotency_keys().is_key_only(channel, first)) {
+            return self.state.previous_outcome((first, true), retry, cx.node).into_published();
         }
-        let copies = self.notes.copies();
-        let safe = usize::from(copies) >= cx.node.outlook.required();
-        let stream = self.holding().and_then(|holding| holding.stream(channel));
+        let replicas = self.state.committed_replicas();
+        let has_enough_replicas = usize::from(replicas) >= cx.node.cluster.required_replicas();
+        let stream = self.data().and_then(|data| data.stream(channel));
         let position = stream.and_then(|stream| stream.find(first));
         let committed = stream.map_or(0, |stream| stream.committed().offset);
-        let has_dropped = stream.is_some_and(Stream::has_dropped);
+        let has_evicted = stream.is_some_and(Stream::has_dropped);
         // A pulled copy may have told that it is committed before this node's log knows it. How many nodes
         // hold it isn't known then.
-        let waits = position.is_some_and(|position| self.notes.waiting_for(position).is_some());
+        let is_uncommitted =
+            position.is_some_and(|position| self.state.find_uncommitted(position).is_some());
         match position {
-            _ if without(Rule::DedupOfHeld) => {
-                Repeated::Known(Outcome::Published { position, copies })
+            _ if without(Rule::DedupAfterReplication) => {
+                DedupResult::Done(Outcome::Published { position, replicas })
             }
-            Some(position) if position.offset <= committed && safe && !waits => {
-                Repeated::Known(Outcome::Published { position: Some(position), copies })
+            Some(position)
+                if position.offset <= committed && has_enough_replicas && !is_uncommitted =>
+            {
+                DedupResult::Done(Outcome::Published { position: Some(position), replicas })
             }
-            Some(_) if !self.notes.takes_changes() && !waits => {
-                Repeated::Known(Outcome::Failed(ErrorCode::Internal))
+            Some(_) if !self.state.accepts_changes() && !is_uncommitted => {
+                DedupResult::Done(Outcome::Failed(ErrorCode::Internal))
             }
             Some(position) => {
                 // It isn't committed, or has lost holders since. It is logged again, if there is room, and
                 // answered once enough nodes hold it.
-                self.log_again(channel, position, cx);
-                let waiting = self.notes.waiting_for(position);
-                match waiting.is_some_and(|it| it.tell(again.gateway, again.number)) {
-                    true => Repeated::Waits,
-                    false => Repeated::Known(Outcome::NotOwner(None)),
+                self.relog_publication(channel, position, cx);
+                let waiting = self.state.find_uncommitted(position);
+                match waiting.is_some_and(|it| it.add_waiter(retry.gateway, retry.number)) {
+                    true => DedupResult::Pending,
+                    false => DedupResult::Done(Outcome::NotOwner(None)),
                 }
             }
             // A position is only told while enough nodes know it. The sender tries again soon.
-            None if has_dropped && !safe => Repeated::Known(Outcome::NotOwner(None)),
-            // It was committed, and the stream has dropped it since by its limits.
-            None if has_dropped => {
-                let position = self.holding().and_then(|holding| holding.place_of(channel, first));
-                Repeated::Known(Outcome::Published { position, copies })
+            None if has_evicted && !has_enough_replicas => {
+                DedupResult::Done(Outcome::NotOwner(None))
             }
-            None => Repeated::New,
+            // It was committed, and the stream has dropped it since by its limits.
+            None if has_evicted => {
+                let position = self.data().and_then(|data| data.position_of(channel, first));
+                DedupResult::Done(Outcome::Published { position, replicas })
+            }
+            None => DedupResult::New,
         }
     }
 
@@ -279,28 +292,30 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) -> Position {
         let (epoch, index) = self.next_index();
-        let (at, its_key, now) = ((epoch, index), key.clone(), cx.now);
-        let makes_event = is_new && cx.node.wanted.has_publications(channel);
-        let event = makes_event.then_some(Stamp { epoch, index });
-        let (follows, publication) = self.change(cx.node, |holding| {
-            let appended = holding.append(channel, options, at, operation, message, its_key, now);
+        let (at, idempotency_key, now) = ((epoch, index), key.clone(), cx.now);
+        let creates_event = is_new && cx.node.webhook_filter.includes_publications(channel);
+        let event = creates_event.then_some(Stamp { epoch, index });
+        let (follows, publication) = self.update_data(cx.node, |data| {
+            let appended =
+                data.append(channel, options, at, operation, message, idempotency_key, now);
             if let Some(stamp) = event {
-                holding.note_publication(channel, stamp, &appended.1, now);
+                data.record_publication_event(channel, stamp, &appended.1, now);
             }
             appended
         });
         if event.is_some() {
-            self.look_for_events(cx.node);
+            self.schedule_events(cx.node);
         }
         let position = publication.position();
-        let plain = follows.epoch == position.epoch && follows.offset + 1 == position.offset;
-        let follows = (!plain).then_some(follows);
-        let entry = EntryCopy { publication, operation, ttl_ms: options.history_ttl_ms };
+        let is_consecutive =
+            follows.epoch == position.epoch && follows.offset + 1 == position.offset;
+        let follows = (!is_consecutive).then_some(follows);
+        let entry = EntrySnapshot { publication, operation, ttl_ms: options.history_ttl_ms };
         let channel = channel.clone();
-        let place = Some(ChangePlace::Stream(channel.clone(), position));
+        let target = Some(ChangeTarget::Stream(channel.clone(), position));
         let event = event.map(Box::new);
         let change = Change::Publish { channel, options, follows, entry, key, event };
-        self.log_change(index, change, place, cx);
+        self.log_change(index, change, target, cx);
         position
     }
 }

@@ -1,6 +1,6 @@
 //! Gets an owned slot ready to serve its values, in this order:
 //!
-//! 1. The claim finds the latest values (`across/claim/values.rs`).
+//! 1. The claim finds the latest values (`procedures/claim/values.rs`).
 //! 2. The owner takes them over under its epoch.
 //! 3. It chooses a replica set among the followers that have a whole copy, and registers it with a majority.
 //!
@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use super::OwnedValues;
 use crate::mutant::{Rule, without};
-use crate::ownership::slot::host::{SlotContext, SlotHost};
-use crate::ownership::slot::log::Follower;
-use crate::ownership::slot::owned::Owned;
-use crate::ownership::slot::replication::SILENT_FOLLOWER_MS;
+use crate::ownership::slot::log::FollowerProgress;
+use crate::ownership::slot::node_state::{NodeState, SlotContext};
+use crate::ownership::slot::owned::OwnerState;
+use crate::ownership::slot::replication::FOLLOWER_TIMEOUT_MS;
 use crate::protocol::ids::{Incarnation, NodeId};
-use crate::protocol::peer::{Change, ReplicaSet, ValuesCopy};
+use crate::protocol::peer::{Change, ReplicaSet, ValuesSnapshot};
 use crate::protocol::time::Millis;
 use crate::protocol::user::Stamp;
 
@@ -33,96 +33,97 @@ pub(crate) enum ValueSource {
 
 /// An owner's notes on the values of a slot.
 #[derive(Debug, Default)]
-pub(crate) struct ValueNotes {
+pub(crate) struct OwnerValueState {
     pub(crate) source: ValueSource,
     /// The index of the change by which this owner took the values over; 0 = it hasn't.
-    pub(crate) taken_over: u64,
+    pub(crate) takeover_index: u64,
     /// The set that this owner has chosen last.
     pub(crate) set: Option<Arc<ReplicaSet>>,
     /// When the last confirmation was asked for that counts for this set.
-    pub(crate) confirmed: Option<Millis>,
+    pub(crate) lease_confirmed_at: Option<Millis>,
 }
 
-impl Owned {
+impl OwnerState {
     /// Whether missing nodes may hold later values. The owner then refuses all requests about values.
-    pub(crate) fn may_lack_values(&self, now: Millis) -> bool {
+    pub(crate) fn may_miss_values(&self, now: Millis) -> bool {
         match self.values.source {
             ValueSource::Missing => true,
             ValueSource::Unregistered => {
-                self.may_lack_data(now) && !without(Rule::NoValuesWhileLacking)
+                self.may_miss_data(now) && !without(Rule::NoValuesWhileIncomplete)
             }
             ValueSource::Replica { .. } => false,
         }
     }
 
     /// Whether requests about values can run now.
-    pub(crate) fn has_replicas(&self, node: &SlotHost) -> bool {
-        match node.outlook.has_older_nodes {
-            true => self.is_settled(),
-            false => self.replicated(node).is_some(),
+    pub(crate) fn has_replicas(&self, node: &NodeState) -> bool {
+        match node.cluster.has_older_nodes {
+            true => self.has_committed_inherited(),
+            false => self.replicated_index(node).is_some(),
         }
     }
 
     /// Whether this owner has the values, but no registered replica set that could commit them.
-    pub(crate) fn awaits_replicas(&self, node: &SlotHost) -> bool {
-        let has_sets = node.registry.is_active() && !node.outlook.has_older_nodes;
+    pub(crate) fn awaits_replicas(&self, node: &NodeState) -> bool {
+        let has_sets = node.registry.is_active() && !node.cluster.has_older_nodes;
         has_sets && self.values.source != ValueSource::Missing && !self.has_replicas(node)
     }
 
     /// The index up to which all replicas hold the log. `None` unless a majority has registered the set, and each
     /// replica has the values that this owner took over.
-    pub(crate) fn replicated(&self, node: &SlotHost) -> Option<u64> {
+    pub(crate) fn replicated_index(&self, node: &NodeState) -> Option<u64> {
         let set = self.values.set.as_deref()?;
-        let is_registered = set.number <= node.registry.registered || without(Rule::RegisterFirst);
-        if !is_registered || set.replicas.len() < node.outlook.required() {
+        let is_registered =
+            set.number <= node.registry.last_registered || without(Rule::RegisterFirst);
+        if !is_registered || set.replicas.len() < node.cluster.required_replicas() {
             return None;
         }
         let Some(log) = self.log.as_deref() else { return Some(0) };
         let mut followers = set.replicas.iter().filter(|replica| replica.incarnation != node.me);
-        followers.try_fold(log.stored(), |held, replica| {
+        followers.try_fold(log.durable(), |index, replica| {
             let follower =
                 log.followers.get(&replica.incarnation).filter(|it| self.has_values(it))?;
-            Some(held.min(follower.acked))
+            Some(index.min(follower.acked))
         })
     }
 
-    fn has_values(&self, follower: &Follower) -> bool {
-        follower.is_whole() && follower.acked >= self.values.taken_over
+    fn has_values(&self, follower: &FollowerProgress) -> bool {
+        follower.is_full_replica() && follower.acked >= self.values.takeover_index
             || without(Rule::TakeOverFirst)
     }
 }
 
 impl OwnedValues<'_, '_> {
     /// Whether the slot has values, or has had some.
-    pub(crate) fn has_any(&self) -> bool {
+    pub(crate) fn has_values(&self) -> bool {
         !self.table().is_empty()
     }
 
     /// Takes the next step towards serving the values. Call this whenever that may have become possible.
-    pub(crate) fn review(&mut self, cx: &mut SlotContext<'_>) {
+    pub(crate) fn reconcile(&mut self, cx: &mut SlotContext<'_>) {
         let slot = self.0.id;
-        cx.node.agenda.unready.remove(&slot);
-        if cx.node.outlook.has_older_nodes {
-            self.give_way_to_older_nodes(cx);
-        } else if self.0.notes.values.source == ValueSource::Missing
-            || cx.node.outlook.required() == 0
+        cx.node.pending.awaiting_replicas.remove(&slot);
+        if cx.node.cluster.has_older_nodes {
+            self.downgrade_for_older_nodes(cx);
+        } else if self.0.state.values.source == ValueSource::Missing
+            || cx.node.cluster.required_replicas() == 0
         {
             return;
         } else {
-            if self.has_any() {
+            if self.has_values() {
                 cx.node.registry.activate();
                 self.take_over(cx);
             }
             if !cx.node.registry.is_active() {
                 return self.register_as_empty(cx);
             }
-            if !self.choose_replicas(cx) || !self.0.notes.has_replicas(cx.node) {
-                cx.node.agenda.unready.insert(slot);
-                self.hurry_copies(cx);
+            if !self.choose_replicas(cx) || !self.0.state.has_replicas(cx.node) {
+                cx.node.pending.awaiting_replicas.insert(slot);
+                self.prioritize_snapshots(cx);
             }
         }
-        if self.0.notes.has_replicas(cx.node) {
-            self.commit_taken_over();
+        if self.0.state.has_replicas(cx.node) {
+            self.commit_inherited();
             self.0.try_commit(cx);
             self.0.serve_parked(cx);
         }
@@ -131,108 +132,110 @@ impl OwnedValues<'_, '_> {
     /// Tells all nodes that the slot has no values. With `partition = "majority"`, the next owner would otherwise wait
     /// for every member.
     fn register_as_empty(&mut self, cx: &mut SlotContext<'_>) {
-        let SlotHost { outlook, registry, .. } = &mut *cx.node;
+        let NodeState { cluster, registry, .. } = &mut *cx.node;
         let is_registered = registry.get(self.0.id).is_some_and(|it| it.set.epoch == self.0.epoch);
-        if outlook.memberships.is_some() && !is_registered {
+        if cluster.memberships.is_some() && !is_registered {
             registry.choose(self.0.id, self.0.epoch, Vec::new(), Vec::new());
         }
     }
 
     /// Begins or continues the history of the values under this owner's epoch, unless it has done so.
     pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
-        let (epoch, _) = self.0.notes.peek_index(self.0.epoch);
+        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
         if self.table().is_taken_over_in(epoch) {
             return;
         }
         let base = self.table().fingerprint();
-        self.0.hold(&mut cx.node.held);
-        self.0.notes.values.taken_over =
-            self.0.make(Change::TakeOverValues { epoch, base }, None, cx);
+        self.0.data_or_insert(&mut cx.node.slots_with_data);
+        self.0.state.values.takeover_index =
+            self.0.apply_change(Change::TakeOverValues { epoch, base }, None, cx);
         // A follower with other values can't continue them. It finds that out when it is asked for a copy.
-        let log = self.0.log_mut().filter(|log| base != 0 && log.has_asked_followers());
+        let log = self.0.log_mut().filter(|log| base != 0 && log.has_requested_snapshots());
         if let Some(log) = log {
-            log.ask_followers_again();
-            cx.node.agenda.unfollowed.insert(self.0.id);
+            log.renew_snapshot_ids();
+            cx.node.pending.needs_snapshot.insert(self.0.id);
         }
     }
 
     /// Notes that the values of earlier owners are committed, now that all replicas have them.
-    fn commit_taken_over(&mut self) {
-        let (epoch, _) = self.0.notes.peek_index(self.0.epoch);
-        let table = self.0.holding_mut().and_then(|holding| holding.values.existing());
+    fn commit_inherited(&mut self) {
+        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
+        let table = self.0.data_mut().and_then(|data| data.values.existing_mut());
         table.into_iter().for_each(|table| table.commit(Stamp { epoch, index: 0 }));
     }
 
     /// Keeps the replica set while all of its nodes can do their part, and otherwise chooses a new one. Returns false if
     /// there are too few followers for that.
     fn choose_replicas(&mut self, cx: &mut SlotContext<'_>) -> bool {
-        let (notes, SlotHost { me, outlook, registry, abandoned, .. }) =
-            (&*self.0.notes, &mut *cx.node);
-        if matches!(notes.values.source, ValueSource::Replica { leased_until } if cx.now < leased_until)
+        let (state, NodeState { me, cluster, registry, abandoned, .. }) =
+            (&*self.0.state, &mut *cx.node);
+        if matches!(state.values.source, ValueSource::Replica { leased_until } if cx.now < leased_until)
         {
             return false;
         }
-        let targets = outlook.targets(*me, self.0.id);
+        let targets = cluster.replication_targets(*me, self.0.id);
         let committed = Some(self.table().committed()).filter(|it| it.epoch == self.0.epoch);
-        let is_able = |node: &Incarnation| match notes.log.as_deref() {
+        let is_eligible = |node: &Incarnation| match state.log.as_deref() {
             _ if node == me => true,
             None => targets.contains(node),
             Some(log) => log.followers.get(node).is_some_and(|follower| {
-                notes.has_values(follower)
+                state.has_values(follower)
                     && committed.is_none_or(|committed| follower.acked >= committed.index)
-                    && follower.silent_ms(cx.now) < SILENT_FOLLOWER_MS
+                    && follower.unresponsive_ms(cx.now) < FOLLOWER_TIMEOUT_MS
             }),
         };
-        let required = outlook.required();
+        let required = cluster.required_replicas();
         let missing = abandoned.get(&self.0.id).map_or(&[][..], Vec::as_slice);
-        let stays = |set: &ReplicaSet| {
+        let is_still_valid = |set: &ReplicaSet| {
             set.missing == missing
                 && set.replicas.len() == required
-                && set.replicas.iter().all(|it| is_able(&it.incarnation))
+                && set.replicas.iter().all(|it| is_eligible(&it.incarnation))
         };
-        if notes.values.set.as_deref().is_some_and(stays) {
+        if state.values.set.as_deref().is_some_and(is_still_valid) {
             return true;
         }
-        let followers = notes.log.iter().flat_map(|log| log.followers.keys());
+        let followers = state.log.iter().flat_map(|log| log.followers.keys());
         let others = followers.filter(|node| !targets.contains(node));
-        let able = [&*me].into_iter().chain(&targets).chain(others).filter(|node| is_able(node));
-        let named = able.filter_map(|node| {
-            Some(NodeId { name: outlook.names.get(node)?.clone(), incarnation: *node })
+        let eligible =
+            [&*me].into_iter().chain(&targets).chain(others).filter(|node| is_eligible(node));
+        let ids = eligible.filter_map(|node| {
+            Some(NodeId { name: cluster.names.get(node)?.clone(), incarnation: *node })
         });
-        let replicas: Vec<NodeId> = named.take(required).collect();
+        let replicas: Vec<NodeId> = ids.take(required).collect();
         if replicas.len() < required {
             return false;
         }
-        self.0.notes.lease.give_up();
-        let notes = &mut self.0.notes.values;
-        (notes.set, notes.confirmed) =
+        self.0.state.lease.cancel_request();
+        let state = &mut self.0.state.values;
+        (state.set, state.lease_confirmed_at) =
             (Some(registry.choose(self.0.id, self.0.epoch, replicas, missing.to_vec())), None);
         true
     }
 
     /// If requests wait for followers, has these pull their copies of this slot first.
-    fn hurry_copies(&mut self, cx: &mut SlotContext<'_>) {
-        let (slot, required) = (self.0.id, cx.node.outlook.required());
-        let has_changes = self.0.log_mut().is_some_and(|log| log.first_of_values(0).is_some());
-        if !has_changes && !cx.node.parked.waits(slot) {
+    fn prioritize_snapshots(&mut self, cx: &mut SlotContext<'_>) {
+        let (slot, required) = (self.0.id, cx.node.cluster.required_replicas());
+        let has_changes = self.0.log_mut().is_some_and(|log| log.first_value_change(0).is_some());
+        if !has_changes && !cx.node.parked.has_requests(slot) {
             return;
         }
-        cx.node.agenda.awaited.insert(slot);
-        if self.0.log_mut().is_some_and(|log| log.hurry_followers(required, cx.now)) {
-            cx.node.agenda.unfollowed.insert(slot);
-            cx.node.agenda.urgent.insert(slot);
+        cx.node.pending.blocking_requests.insert(slot);
+        if self.0.log_mut().is_some_and(|log| log.prioritize_snapshots(required, cx.now)) {
+            cx.node.pending.needs_snapshot.insert(slot);
+            cx.node.pending.urgent_snapshots.insert(slot);
         }
     }
 
     /// Nodes of version 4 know neither histories nor replica sets.
-    fn give_way_to_older_nodes(&mut self, cx: &mut SlotContext<'_>) {
-        let notes = &mut self.0.notes.values;
-        *notes = ValueNotes { source: ValueSource::Unregistered, ..ValueNotes::default() };
+    fn downgrade_for_older_nodes(&mut self, cx: &mut SlotContext<'_>) {
+        let state = &mut self.0.state.values;
+        *state =
+            OwnerValueState { source: ValueSource::Unregistered, ..OwnerValueState::default() };
         if self.table().has_history() {
-            self.0.hold(&mut cx.node.held).values.drop_history();
+            self.0.data_or_insert(&mut cx.node.slots_with_data).values.drop_history();
             // A change without a link has the followers drop theirs, too.
-            self.log(ValuesCopy::new(self.0.epoch), 0, cx);
-            self.log_taken_over(cx);
+            self.log(ValuesSnapshot::new(self.0.epoch), 0, cx);
+            self.log_inherited(cx);
         }
     }
 }

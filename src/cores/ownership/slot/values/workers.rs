@@ -3,48 +3,53 @@
 //! nothing of this is copied.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{HeldAnswer, OwnedValues};
-use crate::ownership::cluster::outlook::Outlook;
-use crate::ownership::slot::host::SlotContext;
+use super::{DeferredResponse, OwnedValues};
+use crate::ownership::cluster::state::ClusterState;
+use crate::ownership::slot::node_state::SlotContext;
 use crate::protocol::codes::ErrorCode;
 use crate::protocol::ids::Incarnation;
-use crate::protocol::peer::{Answer, ValueCopy};
-use crate::protocol::time::{GIVEN_UP_MS, Millis};
-use crate::protocol::value::{QueueName, ValueAnswer};
+use crate::protocol::peer::{Response, ValueSnapshot};
+use crate::protocol::time::{Millis, OWNER_TIMEOUT_MS};
+use crate::protocol::value::{QueueName, ValueResponse};
 
 /// Free workers of one slot. Above it, gateways are told to ask again later.
 const WORKERS_MAX: usize = 65_536;
 
 /// The question of a gateway that stands for a worker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct FreeWorker {
+struct IdleWorker {
     gateway: Incarnation,
     number: u64,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct FreeWorkers {
+pub(crate) struct IdleWorkers {
     /// Each with the time at which it came.
-    lines: BTreeMap<QueueName, VecDeque<(FreeWorker, Millis)>>,
-    all: BTreeSet<FreeWorker>,
+    queues: BTreeMap<QueueName, VecDeque<(IdleWorker, Millis)>>,
+    all: BTreeSet<IdleWorker>,
 }
 
-impl FreeWorkers {
+impl IdleWorkers {
     /// Puts a worker at the end of a line, unless it stands there. False if there is no room.
-    fn add(&mut self, queue: &QueueName, worker: FreeWorker, now: Millis) -> bool {
+    fn add(&mut self, queue: &QueueName, worker: IdleWorker, now: Millis) -> bool {
         if self.all.len() < WORKERS_MAX && self.all.insert(worker) {
-            self.lines.entry(queue.clone()).or_default().push_back((worker, now));
+            self.queues.entry(queue.clone()).or_default().push_back((worker, now));
         }
         self.all.contains(&worker)
     }
 
     /// Takes the first worker out of a line whose gateway still waits.
-    fn next(&mut self, queue: &QueueName, outlook: &Outlook, now: Millis) -> Option<FreeWorker> {
+    fn pop(
+        &mut self,
+        queue: &QueueName,
+        cluster: &ClusterState,
+        now: Millis,
+    ) -> Option<IdleWorker> {
         loop {
-            let (worker, since) = self.lines.get_mut(queue)?.pop_front()?;
+            let (worker, since) = self.queues.get_mut(queue)?.pop_front()?;
             self.all.remove(&worker);
-            if now.since(since) < GIVEN_UP_MS && outlook.lives(worker.gateway) {
+            if now.since(since) < OWNER_TIMEOUT_MS && cluster.is_live(worker.gateway) {
                 return Some(worker);
             }
         }
@@ -52,18 +57,20 @@ impl FreeWorkers {
 
     /// Forgets the questions that their gateways have given up. Returns whether none is left.
     pub(crate) fn expire(&mut self, now: Millis) -> bool {
-        self.lines.retain(|_, line| {
-            while let Some((worker, _)) = line.pop_front_if(|it| now.since(it.1) >= GIVEN_UP_MS) {
+        self.queues.retain(|_, waiting| {
+            while let Some((worker, _)) =
+                waiting.pop_front_if(|it| now.since(it.1) >= OWNER_TIMEOUT_MS)
+            {
                 self.all.remove(&worker);
             }
-            !line.is_empty()
+            !waiting.is_empty()
         });
-        self.lines.is_empty()
+        self.queues.is_empty()
     }
 }
 
 /// The queue of a job that a change has added or given back.
-pub(super) fn freed_queue(change: &ValueCopy) -> Option<QueueName> {
+pub(super) fn ready_queue(change: &ValueSnapshot) -> Option<QueueName> {
     change.value.as_ref().filter(|job| job.ttl_ms.is_none()).and_then(|_| change.key.queue())
 }
 
@@ -76,26 +83,26 @@ impl OwnedValues<'_, '_> {
         number: u64,
         cx: &mut SlotContext<'_>,
     ) {
-        let workers = self.0.notes.workers.get_or_insert_default();
-        if workers.add(queue, FreeWorker { gateway, number }, cx.now) {
+        let workers = self.0.state.workers.get_or_insert_default();
+        if workers.add(queue, IdleWorker { gateway, number }, cx.now) {
             // Time comes only to slots that are held.
-            self.0.hold(&mut cx.node.held);
-            return self.call_worker(queue, cx);
+            self.0.data_or_insert(&mut cx.node.slots_with_data);
+            return self.wake_worker(queue, cx);
         }
-        let answer = Answer::Failed(ErrorCode::TooManyRequests);
-        HeldAnswer { to: gateway, number, answer }.send(cx.out);
+        let response = Response::Failed(ErrorCode::TooManyRequests);
+        DeferredResponse { to: gateway, number, response }.send(cx.out);
     }
 
     /// Tells the first free worker if a job waits. The job needn't be committed: the worker's taking comes behind it in
     /// the log.
-    pub(super) fn call_worker(&mut self, queue: &QueueName, cx: &mut SlotContext<'_>) {
+    pub(super) fn wake_worker(&mut self, queue: &QueueName, cx: &mut SlotContext<'_>) {
         if self.table().next_job(queue, cx.now).is_some()
-            && let Some(workers) = &mut self.0.notes.workers
-            && let Some(FreeWorker { gateway, number }) =
-                workers.next(queue, &cx.node.outlook, cx.now)
+            && let Some(workers) = &mut self.0.state.workers
+            && let Some(IdleWorker { gateway, number }) =
+                workers.pop(queue, &cx.node.cluster, cx.now)
         {
-            let answer = Answer::Value(ValueAnswer::Turn);
-            HeldAnswer { to: gateway, number, answer }.send(cx.out);
+            let response = Response::Value(ValueResponse::JobAvailable);
+            DeferredResponse { to: gateway, number, response }.send(cx.out);
         }
     }
 }

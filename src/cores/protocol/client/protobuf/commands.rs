@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use super::wire::{Decode, Fault, Fields, WireValue, bytes, read};
+use super::wire::{Decode, DecodeError, Fields, WireValue, merge_message, read_bytes};
 use crate::protocol::client::command::{
     ChannelRequest, Command, ConnectRequest, HistoryRequest, Limit, PublishRequest, RefreshRequest,
     RpcRequest, SendRequest, Since, SubRefreshRequest, SubscribeRequest,
 };
 use crate::protocol::client::filter::FilterNode;
-use crate::protocol::client::frame::Unread;
+use crate::protocol::client::frame::MalformedCommand;
 use crate::protocol::payload::Payload;
 
 /// Levels of a filter below its first node.
@@ -22,7 +22,7 @@ const ID: u32 = 1;
 macro_rules! decode {
     ($message:ty, $this:ident, $value:ident: $($number:pat => $take:expr,)+) => {
         impl<'a> Decode<'a> for $message {
-            fn take(&mut $this, number: u32, $value: WireValue<'a>) -> Result<(), Fault> {
+            fn merge_field(&mut $this, number: u32, $value: WireValue<'a>) -> Result<(), DecodeError> {
                 match number {
                     $($number => $take,)+
                     _ => {}
@@ -34,12 +34,12 @@ macro_rules! decode {
 }
 
 /// The commands of a frame, each behind its length.
-pub(in crate::protocol::client) struct Messages<'a> {
+pub(in crate::protocol::client) struct ProtobufCommands<'a> {
     frame: &'a [u8],
     rest: &'a [u8],
 }
 
-impl<'a> Messages<'a> {
+impl<'a> ProtobufCommands<'a> {
     pub(in crate::protocol::client) fn new(frame: &'a [u8]) -> Self {
         Self { frame, rest: frame }
     }
@@ -49,47 +49,47 @@ impl<'a> Messages<'a> {
     }
 }
 
-impl<'a> Iterator for Messages<'a> {
-    type Item = Result<Command<'a>, Unread>;
+impl<'a> Iterator for ProtobufCommands<'a> {
+    type Item = Result<Command<'a>, MalformedCommand>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
         }
-        let message = match bytes(&mut self.rest) {
+        let message = match read_bytes(&mut self.rest) {
             Ok(message) => message,
-            Err(why) => {
+            Err(error) => {
                 // Nobody knows where the next command begins.
                 self.rest = &[];
-                return Some(Err(Unread { id: 0, why: why.to_string() }));
+                return Some(Err(MalformedCommand { id: 0, reason: error.to_string() }));
             }
         };
         let mut command = Command::default();
-        Some(match read(message, &mut command) {
+        Some(match merge_message(message, &mut command) {
             Ok(()) => Ok(command),
-            Err(why) => Err(unread(message, &why)),
+            Err(error) => Err(malformed(message, &error)),
         })
     }
 }
 
 /// Names a command that can't be read.
-fn unread(message: &[u8], why: &Fault) -> Unread {
+fn malformed(message: &[u8], error: &DecodeError) -> MalformedCommand {
     let ids = Fields(message).map_while(Result::ok).filter_map(|(number, value)| match value {
         WireValue::Number(id) if number == ID => Some(id.try_into().unwrap_or(0)),
         _ => None,
     });
-    Unread { id: ids.last().unwrap_or(0), why: why.to_string() }
+    MalformedCommand { id: ids.last().unwrap_or(0), reason: error.to_string() }
 }
 
 /// The bytes that the first of some messages takes together with its length.
 pub fn message_len(messages: &[u8]) -> usize {
     let mut rest = messages;
-    bytes(&mut rest).map_or(messages.len(), |_| messages.len() - rest.len())
+    read_bytes(&mut rest).map_or(messages.len(), |_| messages.len() - rest.len())
 }
 
 /// The first of some messages, without its length.
 pub fn first_message(mut messages: &[u8]) -> &[u8] {
-    bytes(&mut messages).unwrap_or_default()
+    read_bytes(&mut messages).unwrap_or_default()
 }
 
 /// The fields of a message that hold bytes, with their numbers.
@@ -102,7 +102,7 @@ pub fn byte_fields(message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 
 /// A request that brings commands for a connection of an emulated transport.
 #[derive(Debug, Default)]
-pub struct Emulation<'a> {
+pub struct EmulationRequest<'a> {
     /// The node that has the connection.
     pub node: Cow<'a, str>,
     /// The `session` of the connect reply.
@@ -111,23 +111,23 @@ pub struct Emulation<'a> {
     pub data: &'a [u8],
 }
 
-impl<'a> Emulation<'a> {
+impl<'a> EmulationRequest<'a> {
     /// Reads a request; the error says what is wrong with it.
-    pub fn read(request: &'a [u8]) -> Result<Self, String> {
+    pub fn decode(request: &'a [u8]) -> Result<Self, String> {
         let mut emulation = Self::default();
-        read(request, &mut emulation).map_err(|fault| fault.to_string())?;
+        merge_message(request, &mut emulation).map_err(|error| error.to_string())?;
         Ok(emulation)
     }
 }
 
-decode! { Emulation<'a>, self, value:
-    1 => self.node = value.text("node")?,
-    2 => self.session = value.text("session")?,
+decode! { EmulationRequest<'a>, self, value:
+    1 => self.node = value.string("node")?,
+    2 => self.session = value.string("session")?,
     3 => self.data = value.bytes("data")?,
 }
 
 decode! { Command<'a>, self, value:
-    ID => self.id = value.small("id")?,
+    ID => self.id = value.uint32("id")?,
     // The method and the parameters of version 1.
     2 | 3 => self.params = Some(IgnoredAny),
     4 => value.message("connect", self.connect.get_or_insert_default())?,
@@ -145,7 +145,7 @@ decode! { Command<'a>, self, value:
 }
 
 decode! { ConnectRequest<'a>, self, value:
-    1 => self.token = value.text("token")?,
+    1 => self.token = value.string("token")?,
     // Other data than JSON means nothing to this server.
     2 => self.data = json(value.bytes("data")?),
     3 => {
@@ -153,8 +153,8 @@ decode! { ConnectRequest<'a>, self, value:
         value.message("subs", &mut entry)?;
         self.subs.insert(entry.channel.into_owned(), entry.request);
     },
-    4 => self.name = value.text("name")?,
-    5 => self.version = value.text("version")?,
+    4 => self.name = value.string("name")?,
+    5 => self.version = value.string("version")?,
 }
 
 /// An entry of a map from channels to requests.
@@ -165,48 +165,48 @@ struct SubscriptionEntry<'a> {
 }
 
 decode! { SubscriptionEntry<'a>, self, value:
-    1 => self.channel = value.text("key")?,
+    1 => self.channel = value.string("key")?,
     2 => value.message("value", &mut self.request)?,
 }
 
 decode! { SubscribeRequest<'a>, self, value:
-    1 => self.channel = value.text("channel")?,
-    2 => self.token = value.text("token")?,
+    1 => self.channel = value.string("channel")?,
+    2 => self.token = value.string("token")?,
     3 => self.recover = value.flag("recover")?,
-    6 => self.epoch = value.text("epoch")?,
+    6 => self.epoch = value.string("epoch")?,
     7 => self.offset = value.number("offset")?,
-    12 => self.delta = value.text("delta")?,
+    12 => self.delta = value.string("delta")?,
     13 => {
-        let mut filter = Branch { left: FILTER_LEVELS_MAX, ..Branch::default() };
+        let mut filter = FilterDecoder { depth_left: FILTER_LEVELS_MAX, ..FilterDecoder::default() };
         value.message("tf", &mut filter)?;
         self.tf = Some(filter.node).filter(|node| *node != FilterNode::default());
     },
-    14 => self.flag = value.small("flag")?,
-    15 => self.kind = value.small("type")?,
+    14 => self.flag = value.uint32("flag")?,
+    15 => self.kind = value.uint32("type")?,
 }
 
 /// A node of a filter, with the number of levels that may follow below it.
 #[derive(Default)]
-struct Branch {
+struct FilterDecoder {
     node: FilterNode,
-    left: usize,
+    depth_left: usize,
 }
 
-impl<'a> Decode<'a> for Branch {
-    fn take(&mut self, number: u32, value: WireValue<'a>) -> Result<(), Fault> {
+impl<'a> Decode<'a> for FilterDecoder {
+    fn merge_field(&mut self, number: u32, value: WireValue<'a>) -> Result<(), DecodeError> {
         let node = &mut self.node;
         match number {
-            1 => node.op = value.text("op")?.into_owned(),
-            2 => node.key = value.text("key")?.into_owned(),
-            3 => node.cmp = value.text("cmp")?.into_owned(),
-            4 => node.val = value.text("val")?.into_owned(),
-            5 => node.vals.push(value.text("vals")?.into_owned()),
+            1 => node.op = value.string("op")?.into_owned(),
+            2 => node.key = value.string("key")?.into_owned(),
+            3 => node.cmp = value.string("cmp")?.into_owned(),
+            4 => node.val = value.string("val")?.into_owned(),
+            5 => node.vals.push(value.string("vals")?.into_owned()),
             6 => {
-                let deep = || Fault::of("nodes", "they are nested too deeply");
-                let left = self.left.checked_sub(1).ok_or_else(deep)?;
-                let mut below = Self { left, ..Self::default() };
-                value.message("nodes", &mut below)?;
-                node.nodes.push(below.node);
+                let too_deep = || DecodeError::in_field("nodes", "they are nested too deeply");
+                let depth_left = self.depth_left.checked_sub(1).ok_or_else(too_deep)?;
+                let mut child = Self { depth_left, ..Self::default() };
+                value.message("nodes", &mut child)?;
+                node.nodes.push(child.node);
             }
             _ => {}
         }
@@ -215,20 +215,20 @@ impl<'a> Decode<'a> for Branch {
 }
 
 decode! { ChannelRequest<'a>, self, value:
-    1 => self.channel = value.text("channel")?,
+    1 => self.channel = value.string("channel")?,
 }
 
 decode! { PublishRequest<'a>, self, value:
-    1 => self.channel = value.text("channel")?,
+    1 => self.channel = value.string("channel")?,
     2 => {
         let data = value.bytes("data")?;
         self.data = (!data.is_empty()).then_some(Payload::Bytes(data));
     },
-    4 => self.key = value.text("key")?,
+    4 => self.key = value.string("key")?,
 }
 
 decode! { HistoryRequest<'a>, self, value:
-    1 => self.channel = value.text("channel")?,
+    1 => self.channel = value.string("channel")?,
     // Has 32 bits and a sign; a negative number comes with 64.
     7 => self.limit = Limit((value.number("limit")? as i32).into()),
     8 => value.message("since", self.since.get_or_insert_default())?,
@@ -237,7 +237,7 @@ decode! { HistoryRequest<'a>, self, value:
 
 decode! { Since<'a>, self, value:
     1 => self.offset = value.number("offset")?,
-    2 => self.epoch = value.text("epoch")?,
+    2 => self.epoch = value.string("epoch")?,
 }
 
 decode! { SendRequest<'a>, self, value:
@@ -249,19 +249,19 @@ decode! { RpcRequest<'a>, self, value:
         let data = value.bytes("data")?;
         self.data = json(data);
         if self.data.is_none() && !data.is_empty() {
-            return Err(Fault::of("data", "the methods of this server take JSON"));
+            return Err(DecodeError::in_field("data", "the methods of this server take JSON"));
         }
     },
-    2 => self.method = value.text("method")?,
+    2 => self.method = value.string("method")?,
 }
 
 decode! { RefreshRequest<'a>, self, value:
-    1 => self.token = value.text("token")?,
+    1 => self.token = value.string("token")?,
 }
 
 decode! { SubRefreshRequest<'a>, self, value:
-    1 => self.channel = value.text("channel")?,
-    2 => self.token = value.text("token")?,
+    1 => self.channel = value.string("channel")?,
+    2 => self.token = value.string("token")?,
 }
 
 fn json(bytes: &[u8]) -> Option<&RawValue> {

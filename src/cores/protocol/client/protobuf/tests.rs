@@ -2,28 +2,28 @@
 use std::sync::Arc;
 
 use crate::protocol::client::{
-    ClientReply, Command, Content, Format, Method, PublicationFields, Push, Unread,
-    binary_commands, message_len,
+    ClientReply, Command, Content, Format, MalformedCommand, Method, PublicationFields, Push,
+    message_len, protobuf_commands,
 };
 use crate::protocol::message::Message;
 
-use super::behind_length;
+use super::length_prefixed;
 use super::wire::{Fields, WireValue};
 
 /// A frame of messages, each behind its length.
 fn frame(messages: &[&[u8]]) -> Vec<u8> {
     let mut frame = Vec::new();
     for message in messages {
-        behind_length(&mut frame, |out| out.extend_from_slice(message));
+        length_prefixed(&mut frame, |out| out.extend_from_slice(message));
     }
     frame
 }
 
-fn read(frame: &[u8]) -> Vec<Result<Command<'_>, Unread>> {
-    binary_commands(frame).collect()
+fn read(frame: &[u8]) -> Vec<Result<Command<'_>, MalformedCommand>> {
+    protobuf_commands(frame).collect()
 }
 
-fn refused(message: &[u8]) -> Unread {
+fn refused(message: &[u8]) -> MalformedCommand {
     read(&frame(&[message])).remove(0).expect_err("it can't be read")
 }
 
@@ -33,12 +33,12 @@ fn an_empty_message_is_a_pong() {
     let frame = frame(&[b"", b"\x08\x09\x5a\x00"]);
     let methods: Vec<Method<'_>> =
         read(&frame).into_iter().map(|command| command.expect("valid").method()).collect();
-    assert!(matches!(methods[..], [Method::Nothing, Method::Ping]), "{methods:?}");
+    assert!(matches!(methods[..], [Method::Empty, Method::Ping]), "{methods:?}");
 }
 
 #[test]
-fn a_command_that_cannot_be_read_is_named_and_the_next_one_read() {
-    for (broken, id, why) in [
+fn a_malformed_command_is_reported_by_id_and_the_next_one_is_parsed() {
+    for (broken, id, reason) in [
         (&b"\x08\x05\x3a\x03\x0a\x01\xff"[..], 5, "publish.channel: the text isn't UTF-8"),
         (b"\x3a\x02\x08\x01\x08\x05", 5, "publish.channel: expected bytes, found a number"),
         (b"\x08\x05\x38\x01", 5, "publish: expected bytes, found a number"),
@@ -55,16 +55,16 @@ fn a_command_that_cannot_be_read_is_named_and_the_next_one_read() {
         let frame = frame(&[b"\x08\x01", broken, b"\x08\x02"]);
         let ids: Vec<_> =
             read(&frame).into_iter().map(|c| c.map(|c| c.id).map_err(|c| c.id)).collect();
-        assert_eq!(ids, [Ok(1), Err(id), Ok(2)], "{why}");
-        assert_eq!(refused(broken).why, why);
+        assert_eq!(ids, [Ok(1), Err(id), Ok(2)], "{reason}");
+        assert_eq!(refused(broken).reason, reason);
     }
 }
 
 #[test]
-fn a_message_that_is_longer_than_its_frame_ends_it() {
+fn a_message_that_is_longer_than_its_frame_stops_parsing() {
     for broken in [&b"\x02\x08"[..], b"\xff", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\x08"] {
         let frame = [&frame(&[b"\x08\x01"]), broken].concat();
-        let mut commands = binary_commands(&frame);
+        let mut commands = protobuf_commands(&frame);
         assert_eq!(commands.next().expect("one").expect("valid").id, 1);
         assert_eq!(commands.next().expect("a second").expect_err("broken").id, 0);
         assert!(commands.next().is_none());
@@ -73,7 +73,7 @@ fn a_message_that_is_longer_than_its_frame_ends_it() {
 }
 
 #[test]
-fn unknown_fields_are_skipped_and_the_last_value_counts() {
+fn unknown_fields_are_skipped_and_the_last_value_wins() {
     // Numbers of fixed length, a text and a number under numbers that the protocol doesn't have.
     let unknown = b"\xf9\x01eight by\xfd\x01four\xfa\x01\x02ab\xf8\x01\x07";
     let twice = b"\x08\x01\x32\x03\x0a\x01a\x32\x03\x0a\x01b\x08\x02";
@@ -87,12 +87,12 @@ fn unknown_fields_are_skipped_and_the_last_value_counts() {
 }
 
 #[test]
-fn commands_of_version_1_are_known_as_such() {
+fn commands_of_version_1_are_detected() {
     let frame = frame(&[b"\x08\x01\x1a\x00"]);
     assert!(read(&frame).remove(0).expect("valid").params.is_some());
 }
 
-fn bytes(message: &[u8], wanted: u32) -> &[u8] {
+fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
     let found = Fields(message).map(|field| field.expect("valid")).find(|field| field.0 == wanted);
     match found {
         Some((_, WireValue::Bytes(bytes))) => bytes,
@@ -101,17 +101,13 @@ fn bytes(message: &[u8], wanted: u32) -> &[u8] {
 }
 
 #[test]
-fn every_message_stands_behind_its_length() {
+fn every_message_has_the_correct_length_prefix() {
     // Lengths take one byte more from 2^7, 2^14 and 2^21 on, at each level of the message.
     let around = [7, 14, 21].into_iter().flat_map(|bits| (1 << bits) - 24..(1 << bits) + 2);
     for length in (0..3).chain(around).filter(|length| *length < 1 << 15 || length % 8 == 0) {
         let message = Arc::new(Message { data: vec![b'1'; length].into(), ..Message::default() });
-        let publication = PublicationFields {
-            message: &message,
-            offset: 1,
-            epoch: None,
-            content: Content::Plain,
-        };
+        let publication =
+            PublicationFields { message: &message, offset: 1, epoch: None, content: Content::Full };
         let mut frame = Vec::new();
         Format::Protobuf.push(&mut frame, &Push::Publication { channel: "c", publication });
         let push = message_len(&frame);
@@ -120,7 +116,10 @@ fn every_message_stands_behind_its_length() {
         assert_eq!(message_len(&frame), push, "the first of two");
         let prefix = frame.iter().take_while(|byte| **byte > 0x7f).count() + 1;
         if length > 0 {
-            assert_eq!(bytes(bytes(bytes(&frame[prefix..push], 4), 4), 4).len(), length);
+            assert_eq!(
+                bytes_field(bytes_field(bytes_field(&frame[prefix..push], 4), 4), 4).len(),
+                length
+            );
         }
     }
 }
@@ -128,12 +127,12 @@ fn every_message_stands_behind_its_length() {
 proptest::proptest! {
     #[test]
     fn every_frame_is_read_to_its_end(frame in proptest::collection::vec(0..20_u8, 0..60)) {
-        let mut commands = binary_commands(&frame);
+        let mut commands = protobuf_commands(&frame);
         let mut last = 0;
         while let Some(command) = commands.next() {
-            let at = commands.byte_offset();
-            proptest::prop_assert!(at > last, "{command:?} took nothing of {frame:?}");
-            last = at;
+            let index = commands.byte_offset();
+            proptest::prop_assert!(index > last, "{command:?} took nothing of {frame:?}");
+            last = index;
         }
         proptest::prop_assert_eq!(commands.byte_offset(), frame.len());
     }

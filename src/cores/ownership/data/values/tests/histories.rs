@@ -12,11 +12,11 @@ fn taken_over(table: &ValueTable, term: u64) -> ValueTable {
 
 /// Sets or deletes keys, each by a change of its own, as the table's owner does.
 fn write(table: &mut ValueTable, keys: &[(usize, bool)], commits: bool) {
-    for (n, is_there) in keys {
+    for (n, exists) in keys {
         let (term, index) =
             (table.epoch().term, table.next_link(0).expect("a history").follows + 1);
-        let made = change(key(*n), term, index, value(None).filter(|_| *is_there));
-        table.apply(&made.into(), 0, table.next_link(index), NOW);
+        let update = change(key(*n), term, index, value(None).filter(|_| *exists));
+        table.apply(&update.into(), 0, table.next_link(index), NOW);
         if commits {
             table.commit(Stamp { epoch: epoch(term), index });
         }
@@ -24,15 +24,18 @@ fn write(table: &mut ValueTable, keys: &[(usize, bool)], commits: bool) {
 }
 
 /// A table of term 1 with the keys 1 and 2.
-fn first() -> ValueTable {
+fn initial_table() -> ValueTable {
     let mut table = taken_over(&ValueTable::default(), 1);
     write(&mut table, &[(1, true), (2, true)], true);
     table
 }
 
 fn merge(table: &mut ValueTable, other: &ValueTable) {
-    let copy = ValuesCopy { values: other.copies(NOW).collect(), ..ValuesCopy::new(other.epoch()) };
-    table.merge_table(&copy, other.version().expect("a history"), NOW);
+    let snapshot = ValuesSnapshot {
+        values: other.snapshot_entries(NOW).collect(),
+        ..ValuesSnapshot::new(other.epoch())
+    };
+    table.merge_table(&snapshot, other.version().expect("a history"), NOW);
 }
 
 /// The keys that are there after two tables have met. It must not matter which one has pulled the other.
@@ -41,81 +44,82 @@ fn keys_after_merging(one: &ValueTable, other: &ValueTable) -> Vec<usize> {
         let mut table = table.clone();
         merge(&mut table, pulled);
         let keys: Vec<_> = (0..10).filter(|n| table.state(&key(*n), NOW).value.is_some()).collect();
-        assert!(table.is_weighed());
+        assert!(table.is_size_consistent());
         (table.fingerprint(), keys)
     });
     assert_eq!(one, other);
     one.1
 }
 
-fn forget_tombstones(table: &mut ValueTable) {
-    table.expire(NOW + TOMBSTONE_MS);
-    assert!(table.gone.is_empty());
+fn purge_tombstones(table: &mut ValueTable) {
+    table.expire(NOW + TOMBSTONE_TTL_MS);
+    assert!(table.tombstones.is_empty());
 }
 
 #[test]
-fn changes_that_were_never_committed_go_with_their_owner() {
-    let (mut cut_off, later) = (first(), taken_over(&first(), 2));
-    write(&mut cut_off, &[(1, false), (3, true)], false);
-    assert_eq!(keys_after_merging(&cut_off, &later), [1, 2]);
+fn uncommitted_changes_of_a_replaced_owner_are_discarded() {
+    let (mut isolated, later) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut isolated, &[(1, false), (3, true)], false);
+    assert_eq!(keys_after_merging(&isolated, &later), [1, 2]);
 }
 
 #[test]
-fn of_two_parts_that_both_served_each_key_keeps_its_later_change() {
-    let (mut one, mut other) = (first(), taken_over(&first(), 2));
+fn if_both_sides_of_a_partition_served_each_key_keeps_its_later_change() {
+    let (mut one, mut other) = (initial_table(), taken_over(&initial_table(), 2));
     write(&mut one, &[(1, false), (3, true), (4, true)], true);
     write(&mut other, &[(1, true), (4, false), (5, true)], true);
     assert_eq!(keys_after_merging(&one, &other), [1, 2, 3, 5]);
 }
 
 #[test]
-fn keys_that_either_part_has_deleted_stay_away_without_their_tombstones() {
-    let (mut one, mut other) = (first(), taken_over(&first(), 2));
+fn keys_deleted_on_either_side_stay_deleted_without_their_tombstones() {
+    let (mut one, mut other) = (initial_table(), taken_over(&initial_table(), 2));
     write(&mut one, &[(1, false), (3, true)], true);
     write(&mut other, &[(2, false), (4, true)], true);
-    [&mut one, &mut other].into_iter().for_each(forget_tombstones);
+    [&mut one, &mut other].into_iter().for_each(purge_tombstones);
     assert_eq!(keys_after_merging(&one, &other), [3, 4]);
 }
 
 #[test]
-fn a_table_that_began_empty_takes_in_what_a_disk_brings_back() {
+fn a_table_that_started_empty_merges_values_restored_from_disk() {
     let mut disk = taken_over(&ValueTable::default(), 1);
     write(&mut disk, &[(1, true)], false);
-    let mut anew = taken_over(&ValueTable::default(), 5);
-    write(&mut anew, &[(2, true)], true);
-    assert_eq!(keys_after_merging(&disk, &anew), [1, 2]);
+    let mut fresh = taken_over(&ValueTable::default(), 5);
+    write(&mut fresh, &[(2, true)], true);
+    assert_eq!(keys_after_merging(&disk, &fresh), [1, 2]);
 }
 
 #[test]
-fn a_history_stays_short_and_still_knows_an_ancient_table() {
-    let mut table = first();
+fn a_history_stays_bounded_and_still_covers_a_very_old_table() {
+    let mut table = initial_table();
     write(&mut table, &[(1, false)], true);
     for term in 2..3 * HISTORY_EPOCHS_MAX as u64 {
         table = taken_over(&table, term);
         write(&mut table, &[(3, true)], true);
     }
-    forget_tombstones(&mut table);
+    purge_tombstones(&mut table);
     assert_eq!(table.version().map(|it| it.history.epochs.len()), Some(HISTORY_EPOCHS_MAX));
-    assert_eq!(keys_after_merging(&first(), &table), [2, 3]);
+    assert_eq!(keys_after_merging(&initial_table(), &table), [2, 3]);
 }
 
 #[test]
-fn changes_wait_for_the_table_that_they_continue() {
-    let (snapshot, mut owner, mut follower) = (first(), first(), ValueTable::default());
-    let (made, link) = (change(key(3), 1, 7, value(None)).into(), owner.next_link(7));
-    [&mut owner, &mut follower].into_iter().for_each(|table| table.apply(&made, 0, link, NOW));
-    assert!(follower.is_empty() && follower.has_early_changes());
+fn changes_are_buffered_until_their_base_table_arrives() {
+    let (snapshot, mut owner, mut follower) =
+        (initial_table(), initial_table(), ValueTable::default());
+    let (update, link) = (change(key(3), 1, 7, value(None)).into(), owner.next_link(7));
+    [&mut owner, &mut follower].into_iter().for_each(|table| table.apply(&update, 0, link, NOW));
+    assert!(follower.is_empty() && follower.has_buffered_changes());
     merge(&mut follower, &snapshot);
     assert!(follower == owner && follower.state(&key(3), NOW).value.is_some());
 }
 
 #[test]
 fn a_late_origin_does_not_hide_earlier_changes_of_another_one() {
-    let (mut one, mut longer) = (taken_over(&ValueTable::default(), 3), first());
+    let (mut one, mut longer) = (taken_over(&ValueTable::default(), 3), initial_table());
     write(&mut one, &[(4, true)], true);
     write(&mut longer, &[(3, true)], true);
     let mut other = one.clone();
-    merge(&mut one, &first());
+    merge(&mut one, &initial_table());
     merge(&mut other, &longer);
     assert_eq!(keys_after_merging(&one, &other), [1, 2, 3, 4]);
 }
@@ -125,16 +129,16 @@ fn transact(table: &mut ValueTable, names: &[&str]) {
     let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").follows + 1);
     let stamp = Stamp { epoch, index };
     let value = Some(StoredValue { bytes: epoch.term.to_string().into(), ttl_ms: None });
-    let written = names.iter().map(|name| ValueCopy {
+    let written = names.iter().map(|name| ValueSnapshot {
         key: named(name),
         stamp,
         value: value.clone(),
-        gone_ms: 0,
+        deleted_ago_ms: 0,
         committed: true,
         in_transaction: true,
     });
-    let made = ValuesCopy { values: written.collect(), ..ValuesCopy::new(epoch) };
-    table.apply(&made.into(), 0, table.next_link(index), NOW);
+    let update = ValuesSnapshot { values: written.collect(), ..ValuesSnapshot::new(epoch) };
+    table.apply(&update.into(), 0, table.next_link(index), NOW);
 }
 
 fn named(name: &str) -> ValueKey {
@@ -142,16 +146,19 @@ fn named(name: &str) -> ValueKey {
 }
 
 #[test]
-fn a_transaction_that_conflicts_is_undone_as_a_whole() {
-    let mut common = first();
+fn a_conflicting_transaction_is_rolled_back_atomically() {
+    let mut common = initial_table();
     transact(&mut common, &["{x}a", "{x}b", "{x}c"]);
     let (mut earlier, mut later) = (taken_over(&common, 2), taken_over(&common, 3));
     transact(&mut earlier, &["{x}a", "{x}b"]);
-    let mut further = earlier.clone();
-    transact(&mut further, &["{y}a", "{y}b"]);
+    let mut advanced = earlier.clone();
+    transact(&mut advanced, &["{y}a", "{y}b"]);
     transact(&mut later, &["{x}b", "{x}c"]);
-    let orders =
-        [[&earlier, &later, &further], [&later, &earlier, &further], [&further, &later, &earlier]];
+    let orders = [
+        [&earlier, &later, &advanced],
+        [&later, &earlier, &advanced],
+        [&advanced, &later, &earlier],
+    ];
     for [table, others @ ..] in orders {
         let mut table = table.clone();
         others.into_iter().for_each(|other| merge(&mut table, other));

@@ -1,0 +1,78 @@
+//! I8 of whole nodes, by what each node reports of all: all have the same view, no node claims a slot, and
+//! only what is being published at this moment may lack copies. Every slot has one owner.
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use orbweb::api::{NodeReport, NodeState, ServingState};
+use orbweb::protocol::ids::Slot;
+use orbweb::protocol::peer::SlotRange;
+
+use crate::cluster::Cluster;
+use crate::cluster::setup::node_name;
+
+pub(crate) async fn check(cluster: &Cluster, is_idle: bool) -> anyhow::Result<()> {
+    check_single_owner(cluster)?;
+    let mut names: Vec<String> = cluster.running().into_iter().map(node_name).collect();
+    names.sort_unstable();
+    for node in cluster.running() {
+        let reports = cluster.node_context(node)?.cluster().await;
+        check_reports(&node_name(node), &names, &reports, is_idle)?;
+    }
+    Ok(())
+}
+
+/// Checks what one node reports of itself and of all others. `names` are the nodes that run.
+pub(crate) fn check_reports(
+    reporter: &str,
+    names: &[String],
+    reports: &[NodeReport],
+    is_idle: bool,
+) -> anyhow::Result<()> {
+    let mut known: Vec<&str> = reports.iter().map(|report| report.name.as_str()).collect();
+    known.sort_unstable();
+    ensure!(known == names, "I8: {reporter} knows {known:?}, there are {names:?}");
+    for report in reports {
+        check_healthy(report, is_idle).map_err(|e| e.context(format!("as {reporter} sees it")))?;
+        let (theirs, ours) = (&report.view_hash, &reports[0].view_hash);
+        ensure!(theirs == ours, "I8: {} has another view than {reporter}", report.name);
+    }
+    Ok(())
+}
+
+/// Every slot has one owner, by what each node says of itself. If no node has anything to claim either, that
+/// owner is the one that the placement names.
+fn check_single_owner(cluster: &Cluster) -> anyhow::Result<()> {
+    let mut owners: BTreeMap<Slot, Vec<String>> = BTreeMap::new();
+    for node in cluster.running() {
+        for slot in cluster.owned_slots(node)?.into_iter().flat_map(SlotRange::iter) {
+            owners.entry(slot).or_default().push(node_name(node));
+        }
+    }
+    for slot in (0..cluster.setup.slots).map(Slot) {
+        let owners = owners.remove(&slot).unwrap_or_default();
+        ensure!(owners.len() == 1, "I8: {slot:?} is owned by {owners:?}");
+    }
+    ensure!(owners.is_empty(), "I8: owned, but not there: {owners:?}");
+    Ok(())
+}
+
+fn check_healthy(report: &NodeReport, is_idle: bool) -> anyhow::Result<()> {
+    let name = &report.name;
+    ensure!(report.state == NodeState::Up, "I8: {name} is {}", report.state);
+    ensure!(report.serving == ServingState::Full, "I8: {name} serves {:?}", report.serving);
+    let claiming = report.slots_claiming;
+    ensure!(claiming == 0, "I8: {name} claims {claiming} slots");
+    let under_replicated = report.slots_under_replicated;
+    ensure!(under_replicated == 0, "I8: {name} has {under_replicated} slots with too few copies");
+    let orphaned = report.slots_astray;
+    ensure!(
+        !is_idle || orphaned == 0,
+        "I8: {name} holds what the owners of {orphaned} slots may lack"
+    );
+    let uncommitted = report.changes_uncommitted;
+    ensure!(
+        !is_idle || uncommitted == 0,
+        "I8: {name} has {uncommitted} changes that wait for copies"
+    );
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! I1: a client sees every acknowledged publication that was sent since it followed the channel, or since it
+//! was last told of a gap.
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::ensure;
+use orbweb::protocol::channel::Channel;
+
+use crate::cluster::history::{ClientId, History, Observation};
+
+pub(crate) fn check(history: &History) -> anyhow::Result<()> {
+    let acknowledged = Acknowledged::from_history(history);
+    for subscription in &history.expected {
+        let (client, channel) = subscription;
+        let since = subscribed_at(history, subscription);
+        ensure!(since.is_some(), "I1: client {client} never got into {channel}");
+        let missed = acknowledged.missed(history, subscription);
+        ensure!(
+            missed.is_empty(),
+            "I1: client {client} never saw {missed:?} of {channel}; it began at {since:?} ms"
+        );
+    }
+    Ok(())
+}
+
+/// How many acknowledged publications some client should have seen and hasn't.
+pub(crate) fn count_lost(history: &History) -> usize {
+    let acknowledged = Acknowledged::from_history(history);
+    let missed =
+        history.expected.iter().flat_map(|subscription| acknowledged.missed(history, subscription));
+    missed.collect::<BTreeSet<u64>>().len()
+}
+
+/// Publications acknowledged since the last rest, by channel: their numbers, and when they were sent.
+pub(crate) struct Acknowledged<'a>(BTreeMap<&'a Channel, Vec<(u64, u64)>>);
+
+impl<'a> Acknowledged<'a> {
+    pub(crate) fn from_history(history: &'a History) -> Self {
+        let mut acknowledged: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let unchecked = (0..).zip(&history.sent).skip(history.checkpoint_len);
+        for (number, sent) in unchecked.filter(|(_, sent)| sent.acknowledged) {
+            acknowledged.entry(&sent.channel).or_default().push((number, sent.at_ms));
+        }
+        Self(acknowledged)
+    }
+
+    /// The numbers of the publications that a client should have seen in a channel and hasn't.
+    pub(crate) fn missed(&self, history: &History, subscription: &(ClientId, Channel)) -> Vec<u64> {
+        let received: BTreeSet<u64> =
+            events(history, subscription).filter_map(Observation::number).collect();
+        let since = subscribed_at(history, subscription);
+        let expected = self.0.get(&subscription.1).into_iter().flatten();
+        let expected = expected.filter(|(_, at_ms)| Some(*at_ms) > since);
+        expected.map(|(number, _)| *number).filter(|number| !received.contains(number)).collect()
+    }
+}
+
+/// Since when the client has followed the channel without a gap.
+fn subscribed_at(history: &History, subscription: &(ClientId, Channel)) -> Option<u64> {
+    events(history, subscription).rev().find_map(|event| match event {
+        Observation::Started { at_ms, .. } => Some(*at_ms),
+        _ => None,
+    })
+}
+
+fn events<'a>(
+    history: &'a History,
+    subscription: &(ClientId, Channel),
+) -> impl DoubleEndedIterator<Item = &'a Observation> {
+    history.observations.get(subscription).into_iter().flatten()
+}

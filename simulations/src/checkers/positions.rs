@@ -1,0 +1,75 @@
+//! I2: a stream's epoch and offset name one publication for ever, on every node and client. I7: within an
+//! epoch, what one node sent keeps its order.
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::ensure;
+use orbweb::protocol::channel::Channel;
+use orbweb::protocol::ids::{Incarnation, Position, StreamEpoch};
+
+use crate::cluster::history::{History, Observation};
+
+/// All names that were ever seen, and what they named.
+#[derive(Default)]
+pub(crate) struct PositionChecker {
+    payloads: BTreeMap<Channel, BTreeMap<Position, u64>>,
+}
+
+impl PositionChecker {
+    pub(crate) fn check(
+        &mut self,
+        channel: &Channel,
+        position: Position,
+        payload: u64,
+    ) -> anyhow::Result<()> {
+        let entry = self.payloads.entry(channel.clone()).or_default().entry(position);
+        let before = *entry.or_insert(payload);
+        ensure!(
+            before == payload,
+            "I2: {position:?} of {channel} named publication {before} and now {payload}"
+        );
+        Ok(())
+    }
+
+    /// I7: within an epoch, a sender's publications are in the order in which it sent them. Only the first
+    /// name of a publication counts: where lines were merged, it gets a second one behind the rest. `sent_by`
+    /// has the sender of each publication that was sent once.
+    pub(crate) fn check_order(&self, sent_by: &[Option<Incarnation>]) -> anyhow::Result<()> {
+        for (channel, positions) in &self.payloads {
+            let mut last: BTreeMap<(StreamEpoch, Incarnation), u64> = BTreeMap::new();
+            let mut before = BTreeSet::new();
+            for (position, payload) in
+                positions.iter().filter(|(_, payload)| before.insert(**payload))
+            {
+                let Some(Some(sender)) = sent_by.get(*payload as usize) else { continue };
+                let before = last.insert((position.epoch, *sender), *payload);
+                ensure!(
+                    before < Some(*payload),
+                    "I7: {position:?} of {channel} is {payload} of {sender:?}, behind {before:?}"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the names of all publications that clients have seen since the last rest, also against earlier
+    /// ones.
+    pub(crate) fn check_received(&mut self, history: &History) -> anyhow::Result<()> {
+        let positions = history
+            .observations
+            .iter()
+            .filter(|((client, _), _)| !history.clients_without_epochs.contains(client));
+        for ((_, channel), seen) in positions {
+            for event in seen {
+                if let Observation::Publication(position, number) = event {
+                    self.check(channel, *position, *number)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks the names of all publications that clients of whole nodes saw.
+pub(crate) fn check_all(history: &History) -> anyhow::Result<()> {
+    PositionChecker::default().check_received(history)
+}

@@ -1,0 +1,22 @@
+//! I8 at the end: presence shows every subscriber and nobody else.
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use orbweb::protocol::ids::ClientId;
+
+use crate::clients::Clients;
+
+pub(crate) fn check(clients: &Clients) -> anyhow::Result<()> {
+    for (channel, listed) in &clients.presence {
+        let subscribed =
+            clients.subscribers.iter().filter(|(_, s)| s.subscribed && s.channel == *channel);
+        let subscribed: BTreeSet<ClientId> = subscribed.map(|(client, _)| *client).collect();
+        let stale: Vec<&ClientId> = listed.difference(&subscribed).collect();
+        let missing: Vec<&ClientId> = subscribed.difference(listed).collect();
+        ensure!(
+            stale.is_empty() && missing.is_empty(),
+            "I8: presence of {channel}: {stale:?} are shown and gone, {missing:?} are here and not shown"
+        );
+    }
+    Ok(())
+}

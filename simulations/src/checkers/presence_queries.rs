@@ -1,0 +1,29 @@
+//! I8 of whole nodes: a client that asks who is in a channel is told the user of every client there, and no
+//! other.
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use orbweb::protocol::channel::Channel;
+
+use crate::cluster::history::History;
+use crate::cluster::setup::Setup;
+
+pub(crate) fn check(history: &History, setup: &Setup) -> anyhow::Result<()> {
+    let mut expected: BTreeMap<&Channel, Vec<String>> = BTreeMap::new();
+    let subscriptions =
+        || history.expected.iter().filter(|(_, channel)| channel.inbox_user().is_none());
+    for (client, channel) in subscriptions() {
+        expected.entry(channel).or_default().push(setup.user(*client).unwrap_or_default());
+    }
+    expected.values_mut().for_each(|users| users.sort_unstable());
+    for subscription in subscriptions() {
+        let (client, channel) = subscription;
+        let listed = history.presence.get(subscription);
+        let expected = expected.get(channel);
+        ensure!(
+            listed == expected,
+            "I8: client {client} is told that {listed:?} are in {channel}, there are {expected:?}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,49 @@
+//! I6: no node drops a copy that is within its time and size. In channels whose streams outlast the run, a
+//! node holds what it once held for as long as it lives. A publication with the same idempotency key is the
+//! same message.
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::ensure;
+use orbweb::delivery::state_machine::StateMachine;
+use orbweb::protocol::channel::Channel;
+use orbweb::protocol::ids::{Incarnation, Slot};
+use orbweb::protocol::message::OperationId;
+use orbweb::protocol::time::Millis;
+
+/// The publications that each node held at the last check.
+#[derive(Default)]
+pub(crate) struct RetentionChecker {
+    stored: BTreeMap<Incarnation, BTreeSet<(Slot, Channel, OperationId)>>,
+}
+
+impl RetentionChecker {
+    pub(crate) fn check(
+        &mut self,
+        node: Incarnation,
+        machine: &StateMachine,
+        slots: u16,
+        now: u64,
+    ) -> anyhow::Result<()> {
+        let mut stored = BTreeSet::new();
+        for slot in (0..slots).map(Slot) {
+            let slot_data = machine.ownership().slot_data(slot).into_iter();
+            let retained = slot_data
+                .flat_map(|data| data.publications())
+                .filter(|(channel, ..)| channel.as_str().starts_with('c'));
+            stored
+                .extend(retained.map(|(channel, operation, _)| (slot, channel.clone(), operation)));
+        }
+        let before = self.stored.insert(node, stored.clone()).unwrap_or_default();
+        let has_same_key = |(slot, channel, operation): &&(Slot, Channel, OperationId)| {
+            let data = machine.ownership().slot_data(*slot);
+            let key = data.and_then(|data| data.idempotency_keys().find(*operation));
+            let other =
+                data.zip(key).and_then(|(h, key)| h.operation_of_key(channel, key, Millis(now)));
+            other.is_some_and(|other| stored.contains(&(*slot, channel.clone(), other)))
+        };
+        let dropped: Vec<_> =
+            before.difference(&stored).filter(|one| !has_same_key(one)).take(3).collect();
+        ensure!(dropped.is_empty(), "I6: {node:?} held {dropped:?} and dropped it");
+        Ok(())
+    }
+}

@@ -1,0 +1,118 @@
+//! Nodes that don't belong to the cluster: some have another configuration, others are those of another
+//! cluster. Clients never find them.
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use orbweb::api::NodeReport;
+use orbweb::config::Config;
+use orbweb::gateway::socket::memory::{MemoryDialer, MemoryListener};
+use orbweb::node::Node;
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::setup::mesh_address;
+use super::{Cluster, KILL_TIMEOUT};
+
+/// How long a node may take to be told that it can't be part of the cluster.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the strangers may take until they are one cluster, also if one was away: I8 of nodes that start.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time between two looks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A node of another cluster. Its door for clients stays open, but no client comes.
+pub(super) struct ForeignNode {
+    node: Node<MemoryListener>,
+    _dialer: MemoryDialer,
+}
+
+impl Cluster {
+    /// Starts a node that can't be part of this cluster, and waits until it ends by itself. Returns the
+    /// reason that it gives.
+    pub(crate) async fn expect_rejection(
+        &mut self,
+        machine: usize,
+        config: Config,
+    ) -> anyhow::Result<String> {
+        let (mut misconfigured, _dialer) = self.launch(machine, config).await?;
+        let reason = timeout(REJECTION_TIMEOUT, misconfigured.wait_for_failure())
+            .await
+            .context("nobody turns it away")?;
+        self.trace.log(format_args!("a node ends: {reason:#}"));
+        misconfigured.stop(KILL_TIMEOUT).await;
+        self.network.unbind(mesh_address(machine));
+        Ok(format!("{reason:#}"))
+    }
+
+    /// Starts a node of the other cluster.
+    pub(crate) async fn start_foreign_node(&mut self, machine: usize) -> anyhow::Result<()> {
+        let config = self.setup.foreign_config(machine);
+        let (node, dialer) = self.launch(machine, config).await?;
+        self.trace.log(format_args!("a stranger on machine {machine} started"));
+        self.foreign_nodes.insert(machine, ForeignNode { node, _dialer: dialer });
+        Ok(())
+    }
+
+    /// The machine of a node of the other cluster loses its power.
+    pub(crate) fn kill_foreign_node(&mut self, machine: usize) -> anyhow::Result<()> {
+        let foreign_node = self.foreign_nodes.remove(&machine).context("no stranger runs there")?;
+        self.network.unbind(mesh_address(machine));
+        self.trace.log(format_args!("the stranger on machine {machine} is killed"));
+        spawn_local(foreign_node.node.stop(KILL_TIMEOUT));
+        Ok(())
+    }
+
+    /// Waits until the strangers are a cluster of their own, and no node knows one of the other cluster.
+    pub(crate) async fn wait_for_separate_clusters(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + FORMATION_TIMEOUT;
+        while let Err(error) = self.check_clusters_separate().await {
+            ensure!(Instant::now() < deadline, "I8: {error:#}, after {FORMATION_TIMEOUT:?}");
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn check_clusters_separate(&self) -> anyhow::Result<()> {
+        let ours = addresses(self.running());
+        for node in self.running() {
+            check_known_nodes(&ours, &self.node_context(node)?.cluster().await)?;
+        }
+        let theirs = addresses(self.foreign_nodes.keys().copied());
+        for foreign_node in self.foreign_nodes.values() {
+            let context = foreign_node.node.context();
+            let reports = context.cluster().await;
+            check_known_nodes(&theirs, &reports)?;
+            let owned: u32 = reports.iter().map(|report| report.slots_owned).sum();
+            let slots = self.setup.slots;
+            ensure!(owned == u32::from(slots), "strangers own {owned} of {slots} slots");
+            if let Err(reasons) = context.ready().await {
+                anyhow::bail!("a stranger isn't ready: {reasons:?}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether each stranger has received something from some node, and sent something to one.
+    pub(crate) fn clusters_exchanged_datagrams(&self) -> bool {
+        let exchanged = |foreign_node: usize| {
+            let mut nodes = 0..self.setup.nodes;
+            let sent = |node| self.network.has_delivered((foreign_node, node));
+            let received = |node| self.network.has_delivered((node, foreign_node));
+            nodes.clone().any(sent) && nodes.any(received)
+        };
+        self.setup.foreign_machines().all(exchanged)
+    }
+}
+
+/// The addresses at which other nodes reach the nodes of these machines.
+fn addresses(machines: impl IntoIterator<Item = usize>) -> BTreeSet<String> {
+    machines.into_iter().map(|machine| mesh_address(machine).to_string()).collect()
+}
+
+fn check_known_nodes(expected: &BTreeSet<String>, reports: &[NodeReport]) -> anyhow::Result<()> {
+    let known = reports.iter().filter_map(|report| report.link_address.clone());
+    let known: BTreeSet<String> = known.collect();
+    ensure!(known == *expected, "{} knows {known:?}, not {expected:?}", reports[0].name);
+    Ok(())
+}

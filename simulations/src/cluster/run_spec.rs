@@ -1,0 +1,102 @@
+//! Identifies a run: its scenario and seed, and what the command line changes.
+use std::collections::BTreeSet;
+
+use super::plan::Plan;
+use super::setup::Setup;
+use crate::options::Arguments;
+use crate::scenario::Scenario;
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RunSpec {
+    pub(crate) scenario: Scenario,
+    pub(crate) seed: u64,
+    /// The number of nodes, if it isn't the seed's.
+    pub(crate) nodes: Option<usize>,
+    /// The number of clients, if it isn't the seed's.
+    pub(crate) clients: Option<usize>,
+    /// The steps of the plan to leave out, by number.
+    pub(crate) skipped_steps: BTreeSet<usize>,
+}
+
+impl RunSpec {
+    pub(crate) fn new(scenario: Scenario, seed: u64, arguments: &Arguments) -> Self {
+        let Arguments { nodes, clients, leave_out: skipped_steps, .. } = arguments;
+        let skipped_steps = skipped_steps.iter().copied().collect();
+        Self { scenario, seed, nodes: *nodes, clients: *clients, skipped_steps }
+    }
+
+    pub(crate) fn setup(&self) -> Setup {
+        let generated = Setup::generate(self.seed);
+        let generated = match self.scenario {
+            Scenario::Fifty => generated.resized(Some(50), Some(50)),
+            Scenario::HotChannel => generated.in_one_channel(),
+            Scenario::SlowClients => generated.with_large_publications(),
+            Scenario::Overflow => generated.with_small_histories(),
+            Scenario::Aftermath => generated.with_short_history_ttl(),
+            Scenario::Records => generated.with_attributes(),
+            // A node that comes back with its disk has data that the others may have dropped since.
+            Scenario::RollingRestart if self.seed.is_multiple_of(2) => generated.with_disks(),
+            Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
+            Scenario::Clocks => generated.with_clock_skew(),
+            Scenario::Strangers => generated.with_foreign_cluster(),
+            Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {
+                generated.with_disks()
+            }
+            _ => generated,
+        };
+        generated.resized(self.nodes, self.clients)
+    }
+
+    /// The plan; empty for a scenario that has none.
+    pub(crate) fn plan(&self) -> Plan {
+        if self.scenario != Scenario::Swarm {
+            return Plan::default();
+        }
+        let plan =
+            Plan::generate(self.seed, &Setup::generate(self.seed)).without(&self.skipped_steps);
+        plan.restricted_to(self.setup().nodes)
+    }
+
+    /// The same with only these steps.
+    pub(crate) fn with_only(&self, steps: impl IntoIterator<Item = usize>) -> Self {
+        let kept: BTreeSet<usize> = steps.into_iter().collect();
+        let generated = Plan::generate(self.seed, &Setup::generate(self.seed)).steps;
+        let skipped = generated.iter().map(|step| step.number).filter(|step| !kept.contains(step));
+        Self { skipped_steps: skipped.collect(), ..self.clone() }
+    }
+
+    /// The arguments of the command line for this run.
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        let mut arguments = vec!["--scenario".to_owned(), self.scenario.to_string()];
+        let mut add = |option: &str, value: String| arguments.extend([option.to_owned(), value]);
+        add("--seed", self.seed.to_string());
+        self.nodes.iter().for_each(|nodes| add("--nodes", nodes.to_string()));
+        self.clients.iter().for_each(|clients| add("--clients", clients.to_string()));
+        if !self.skipped_steps.is_empty() {
+            let numbers: Vec<String> = self.skipped_steps.iter().map(usize::to_string).collect();
+            add("--leave-out", numbers.join(","));
+        }
+        arguments
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn a_run_spec_round_trips_through_its_arguments() {
+        let skipped_steps = BTreeSet::from([0, 2]);
+        let (nodes, clients) = (Some(3), Some(7));
+        let spec = RunSpec { scenario: Scenario::Swarm, seed: 9, nodes, clients, skipped_steps };
+        let command_line = ["simulations".to_owned()].into_iter().chain(spec.arguments());
+        let arguments = Arguments::parse_from(command_line);
+        assert_eq!(spec, RunSpec::new(Scenario::Swarm, 9, &arguments));
+        let (setup, generated) = (spec.setup(), Setup::generate(9));
+        assert_eq!((setup.nodes, setup.clients, setup.copies), (3, 7, generated.copies));
+        assert!(spec.plan().steps.iter().all(|step| step.number != 0 && step.number != 2));
+    }
+}

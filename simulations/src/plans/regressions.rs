@@ -1,0 +1,35 @@
+//! Plans that show a fault which users have met, each as a test.
+
+/// The name of a fault, and the plan that would show it.
+const REGRESSIONS: &[(&str, &str)] = &[
+    ("holders_are_cut_off", "5 majority: pause ab 15s outside"),
+    ("lock_is_given_twice", "5 majority: cut ab 15s both"),
+    ("small_part_restarts", "5 majority: cut cd 6s nobody; +crash cd 15s both"),
+    (
+        "restarted_node_makes_a_second_majority",
+        "5 majority: cut de 15s nobody; +kill c 1s nobody; cut ab 15s both",
+    ),
+    ("deleted_value_comes_back", "3 majority: pause a 300s outside"),
+    ("counter_goes_back", "3 majority: cut a 6s inside; +cut b 6s inside; cut b 15s nobody"),
+    ("half_a_transaction_stays", "3 majority: cut a 15s both"),
+    ("lone_node_serves_after_a_restart", "3 serve: restart c 6s nobody; cut a 15s nobody"),
+    ("disks_come_back_late", "4 serve disks: kill ab 300s nobody"),
+    ("spare_commits_in_the_minority", "5 majority: cut ac 6s both"),
+    ("lease_in_the_minority", "5 majority: cut ac 1s outside"),
+];
+
+/// The seeds of each plan. They decide when nodes notice a fault.
+const SEEDS: u64 = 4;
+
+#[test]
+fn regression_plans_show_no_anomaly() {
+    let mut failures = Vec::new();
+    for (name, text) in REGRESSIONS {
+        let plan = text.parse().unwrap();
+        let mut runs = (0..SEEDS).map(|seed| (seed, super::run(&plan, seed, Default::default())));
+        if let Some((seed, anomalies)) = runs.find(|(_, anomalies)| !anomalies.is_empty()) {
+            failures.push(format!("{name}: --plan '{text}' --seed {seed}: {anomalies:?}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}

@@ -1,0 +1,94 @@
+//! Splits of the network into parts. The nodes of a part hear each other and nobody else, and each node notices a
+//! change at its own time. A node that restarts stays in its part.
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use rand::Rng;
+
+use orbweb::protocol::ids::Incarnation;
+
+use super::{SimEvent, World};
+
+/// Nodes notice the silence of another after this time.
+pub(super) const DETECTION_MS: Range<u64> = 500..800;
+/// They see a node again so long after the network has healed.
+const REDISCOVERY_MS: Range<u64> = 20..300;
+
+/// The part of each node, by the node's number. Nodes that aren't listed are in part 0.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct Sides(BTreeMap<usize, usize>);
+
+impl Sides {
+    pub(super) fn side_of(&self, number: usize) -> usize {
+        self.0.get(&number).copied().unwrap_or(0)
+    }
+
+    pub(super) fn is_partitioned(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// Makes these nodes a new part.
+    pub(super) fn add_side(&mut self, numbers: &[usize]) {
+        let side = self.0.values().max().unwrap_or(&0) + 1;
+        self.0.extend(numbers.iter().map(|number| (*number, side)));
+    }
+}
+
+impl World {
+    /// Replaces the parts of the network.
+    pub(super) fn set_partition(&mut self, sides: Sides) -> anyhow::Result<()> {
+        if sides == self.sides {
+            return Ok(());
+        }
+        self.log(format_args!("the network has {sides:?}"));
+        let before = std::mem::replace(&mut self.sides, sides);
+        let all: Vec<_> = self.nodes.iter().map(|(node, it)| (*node, it.number)).collect();
+        all.iter()
+            .for_each(|(node, number)| self.network.set_side(*node, self.sides.side_of(*number)));
+        self.observe_partition();
+        for (observer, one) in &all {
+            for (peer, other) in &all {
+                let was_partitioned = before.side_of(*one) != before.side_of(*other);
+                match (was_partitioned, self.network.are_partitioned(*observer, *peer)) {
+                    (false, true) => self.schedule_detection(*observer, *peer, DETECTION_MS),
+                    (true, false) => {
+                        self.restore_link(*observer, *peer)?;
+                        self.schedule_detection(*observer, *peer, REDISCOVERY_MS);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn schedule_detection(
+        &mut self,
+        observer: Incarnation,
+        peer: Incarnation,
+        within: Range<u64>,
+    ) {
+        let delay_ms = self.rng.random_range(within);
+        self.schedule(SimEvent::DetectPeer(observer, peer), delay_ms);
+    }
+
+    /// A node finds out whether it hears another one now.
+    pub(super) fn detect_peer(
+        &mut self,
+        observer: Incarnation,
+        peer: Incarnation,
+    ) -> anyhow::Result<()> {
+        let Some(other) = self.nodes.get(&peer) else { return Ok(()) };
+        if self.can_reach(observer, peer) {
+            return self.learn_member(observer, other.member_info(other.state));
+        }
+        let removed = self.nodes.get_mut(&observer).and_then(|node| node.members.remove(&peer));
+        if removed.is_some() { self.refresh_cluster_state(observer, true) } else { Ok(()) }
+    }
+
+    /// Whether gossip of `peer` reaches `by`: it runs, in the same part.
+    pub(super) fn can_reach(&self, observer: Incarnation, peer: Incarnation) -> bool {
+        let is_running = self.nodes.get(&peer).is_some_and(|node| node.paused.is_none());
+        is_running && !self.network.are_partitioned(observer, peer)
+    }
+}

@@ -1,0 +1,73 @@
+//! The messages of a node's first seconds. A node that starts may not know yet that there are others: it has no seeds,
+//! and they haven't dialled it again. It sends them these messages when it meets them.
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::wire::PeerMessage;
+use crate::bus::BusMessage;
+use crate::mutant::{Rule, without};
+
+/// How long after its start a node keeps messages. Others dial a missing node again within this time.
+const BUFFERING_PERIOD: Duration = Duration::from_secs(10);
+/// Beyond so many bytes, the oldest messages go.
+const BUFFERED_BYTES_MAX: usize = 16 << 20;
+/// What a message takes beside its bytes.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct StartupBuffer {
+    /// `None` once the time is over.
+    expires_at: Option<Instant>,
+    /// Each with the time of its publication.
+    messages: VecDeque<(Instant, BusMessage)>,
+    bytes: usize,
+}
+
+impl StartupBuffer {
+    pub(super) fn new(start: Instant) -> Self {
+        Self {
+            expires_at: (!without(Rule::BusBuffersAtStartup)).then(|| start + BUFFERING_PERIOD),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn push(
+        &mut self,
+        message: &BusMessage,
+        now: Instant,
+        is_low_on_memory: impl Fn() -> bool,
+    ) {
+        self.expire(now);
+        if self.expires_at.is_none() {
+            return;
+        }
+        self.bytes += ENTRY_OVERHEAD_BYTES + message.size_bytes();
+        self.messages.push_back((now, message.clone()));
+        while (self.bytes > BUFFERED_BYTES_MAX || is_low_on_memory())
+            && let Some((_, oldest)) = self.messages.pop_front()
+        {
+            self.bytes -= ENTRY_OVERHEAD_BYTES + oldest.size_bytes();
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        if self.expires_at.is_some_and(|expires_at| now >= expires_at) {
+            *self = Self::default();
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// The words for a node that this one meets now.
+    pub(super) fn replay(&self, now: Instant) -> impl Iterator<Item = PeerMessage> {
+        self.messages.iter().map(move |(published_at, message)| PeerMessage::Early {
+            message: message.clone(),
+            age_ms: (now - *published_at).as_millis() as u64,
+        })
+    }
+}

@@ -1,0 +1,83 @@
+//! Messages that are published before two nodes have exchanged their subscriptions.
+use std::time::Duration;
+
+use super::*;
+
+const PUBLISHER: Incarnation = Incarnation(1);
+const SUBSCRIBER: Incarnation = Incarnation(2);
+
+/// The payloads that subscribers have received.
+#[derive(Default)]
+struct Received(Vec<String>);
+
+impl LocalSubscribers for Received {
+    fn deliver(&mut self, _: SubscriberKey, message: &BusMessage, _: Option<&Bytes>) {
+        self.0.push(String::from_utf8_lossy(message.payload()).into_owned());
+    }
+
+    fn report_gap(&mut self, key: SubscriberKey) {
+        panic!("{key:?} is told of a gap");
+    }
+}
+
+/// Two nodes that have just started, and don't know each other. One of them has a subscriber.
+struct Pair {
+    publisher: Router,
+    subscriber: Router,
+    received: Received,
+    now: Instant,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let now = Instant::now();
+        let [publisher, mut subscriber] =
+            [(); 2].map(|()| Router::new(MemoryBudget::default(), now));
+        let topic = BusTopic::name(BusSpace::Redis, b"news");
+        subscriber.subscribe(SubscriberKey(0), topic, now).expect("room for a subscription");
+        Self { publisher, subscriber, received: Received::default(), now }
+    }
+
+    /// Each node learns that the other one is a member.
+    fn discover(&mut self) {
+        let members = |other| BusMembers { peers: [other].into(), is_complete: true };
+        self.publisher.set_members(&members(SUBSCRIBER), self.now);
+        self.subscriber.set_members(&members(PUBLISHER), self.now);
+    }
+
+    fn publish(&mut self, payload: &[u8]) {
+        let message = BusMessage::new(BusSpace::Redis, b"news", payload, &MemoryBudget::default());
+        self.publisher.publish(&message.expect("a short message"), self.now, &mut self.received);
+    }
+
+    /// Two round trips between the nodes.
+    fn exchange(&mut self) {
+        for _ in 0..2 {
+            for (_, packet) in self.publisher.poll_packets(self.now) {
+                self.subscriber.handle_packet(PUBLISHER, packet, self.now, &mut self.received);
+            }
+            for (_, packet) in self.subscriber.poll_packets(self.now) {
+                self.publisher.handle_packet(SUBSCRIBER, packet, self.now, &mut self.received);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_message_reaches_a_node_whose_subscriptions_are_not_known_yet() {
+    let mut pair = Pair::new();
+    pair.discover();
+    pair.publish(b"1");
+    pair.exchange();
+    assert_eq!(pair.received.0, ["1"]);
+}
+
+#[test]
+fn a_message_of_a_starting_node_reaches_peers_that_it_discovers_later() {
+    let mut pair = Pair::new();
+    pair.publish(b"1");
+    pair.now += Duration::from_secs(1);
+    pair.discover();
+    pair.exchange();
+    assert_eq!(pair.received.0, ["1"]);
+}

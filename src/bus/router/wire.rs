@@ -1,0 +1,134 @@
+//! What the buses of two nodes say to each other. Nodes of different releases read it: `tests/golden/bus-4.txt`.
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::bus::{BusMessage, BusSpace, TopicKind};
+use crate::protocol::msgpack;
+use crate::reliable_channel::{ChannelMessage, Packet};
+
+/// One word of a line.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum PeerMessage {
+    /// The subscriptions that the sender has told are void. It tells all of them now, up to `SnapshotEnd`.
+    #[serde(rename = "Begin")]
+    SnapshotBegin(LossReport),
+    /// So many subscribers a topic has at the sender.
+    Count { space: BusSpace, kind: TopicKind, name: Bytes, subscribers: u32 },
+    /// The sender has told all its subscriptions.
+    #[serde(rename = "Told")]
+    SnapshotEnd,
+    /// Asks for an `SyncAck` with this round.
+    #[serde(rename = "Ask")]
+    SyncRequest(u64),
+    /// The sender has taken all words before the `SyncRequest` of this round.
+    #[serde(rename = "Answer")]
+    SyncAck(u64),
+    /// For all subscribers.
+    #[serde(rename = "All")]
+    Broadcast(BusMessage),
+    /// The same, but it was published before the sender knew the receiver.
+    Early { message: BusMessage, age_ms: u64 },
+    /// For one subscriber. If the receiver has none any more, it hands the message on, at most `hops_left` times.
+    #[serde(rename = "One")]
+    Anycast { message: BusMessage, hops_left: u8 },
+}
+
+/// What a node has lost of a line before it begins another.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct LossReport {
+    /// It has dropped messages for the receiver.
+    pub(super) dropped_messages: bool,
+    /// It has forgotten the receiver's subscriptions.
+    pub(super) lost_subscriptions: bool,
+}
+
+impl PeerMessage {
+    pub(super) fn message(&self) -> Option<&BusMessage> {
+        match self {
+            Self::Broadcast(message)
+            | Self::Early { message, .. }
+            | Self::Anycast { message, .. } => Some(message),
+            _ => None,
+        }
+    }
+}
+
+impl ChannelMessage for PeerMessage {
+    /// With its place in the queue, which is larger than its head in a letter.
+    fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Count { name, .. } => name.len(),
+                peer_message => peer_message.message().map_or(0, BusMessage::size_bytes),
+            }
+    }
+}
+
+/// A letter from one bus to another. It may get lost, be late, or come twice.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BusPacket(pub(super) Packet<PeerMessage>);
+
+impl BusPacket {
+    /// The letter as MessagePack.
+    pub fn encode(&self) -> Result<Bytes, rmp_serde::encode::Error> {
+        rmp_serde::to_vec(&self.0).map(Bytes::from)
+    }
+
+    /// Reads a letter.
+    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        msgpack::decode(bytes).map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Write as _;
+
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::memory::MemoryBudget;
+    use crate::reliable_channel::ReliableChannel;
+
+    #[test]
+    fn packets_match_the_golden_file() {
+        let message =
+            |space| BusMessage::new(space, b"news", b"hi", &MemoryBudget::default()).unwrap();
+        let count =
+            |space, kind| PeerMessage::Count { space, kind, name: "n*".into(), subscribers: 2 };
+        let mut channel = ReliableChannel::new(1);
+        for peer_message in [
+            PeerMessage::SnapshotBegin(LossReport {
+                dropped_messages: true,
+                lost_subscriptions: false,
+            }),
+            count(BusSpace::Redis, TopicKind::Pattern),
+            count(BusSpace::RedisSharded, TopicKind::Name),
+            count(BusSpace::Workerman, TopicKind::Name),
+            PeerMessage::SnapshotEnd,
+            PeerMessage::SyncRequest(7),
+            PeerMessage::SyncAck(8),
+            PeerMessage::Broadcast(message(BusSpace::Redis)),
+            PeerMessage::Early { message: message(BusSpace::RedisSharded), age_ms: 300 },
+            PeerMessage::Anycast { message: message(BusSpace::Workerman), hops_left: 2 },
+        ] {
+            channel.push(peer_message);
+        }
+        let packet = BusPacket(channel.next_packet(Instant::now()).unwrap());
+        let bytes = packet.encode().unwrap();
+        let mut hex = String::new();
+        bytes.iter().for_each(|byte| write!(hex, "{byte:02x}").unwrap());
+        assert_eq!(hex, include_str!("../../../tests/golden/bus-4.txt").trim());
+        assert_eq!(BusPacket::decode(&bytes).unwrap(), packet);
+    }
+
+    #[test]
+    fn a_truncated_message_is_rejected() {
+        for bytes in
+            [&b""[..], b"\0\0\0\0", b"\x03\0\0\0\0", b"\0\0\0\0\x02a", b"\0\xff\xff\xff\xff"]
+        {
+            let encoded = rmp_serde::to_vec(&Bytes::from_static(bytes)).unwrap();
+            assert!(msgpack::decode::<BusMessage>(&encoded).is_err(), "{bytes:?}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! `orbweb completions` and `orbweb man`: what packages install beside the binary.
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use clap::{Args, Command, CommandFactory as _};
+use clap_complete::Shell;
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, bold, roman};
+
+use super::Cli;
+use crate::cli::CommandResult;
+
+/// The parts of the man page that tell what no flag tells.
+const ENVIRONMENT: &str = "Each flag of a node can also be given as a variable, such as ORBWEB_MESH_LISTEN \
+    for --mesh-listen. A flag overrides the variable, and the variable overrides the file.";
+const EXIT_STATUS: [(&str, &str); 5] = [
+    ("0", "Done. For a node: an orderly stop."),
+    ("1", "Failed. The last line on standard error says why."),
+    ("2", "The arguments or the configuration are wrong."),
+    (
+        "3",
+        "`config import` made a file, but something of consequence has no equal in it; \
+        or `redis-check` found commands that nodes lack.",
+    ),
+    ("130", "A second signal ended a node before it had shut down cleanly."),
+];
+
+#[derive(Args, Debug)]
+pub(super) struct CompletionFlags {
+    /// The shell that will read them
+    shell: Shell,
+}
+
+pub(super) fn completions(flags: &CompletionFlags, out: &mut dyn Write) -> CommandResult {
+    // The generator panics if it can't write, and a reader such as `head` may leave early.
+    let mut script = Vec::new();
+    clap_complete::generate(flags.shell, &mut Cli::command(), "orbweb", &mut script);
+    out.write_all(&script)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes one page with all commands, so that a search in it finds every flag.
+pub(super) fn man(out: &mut dyn Write) -> CommandResult {
+    let mut orbweb = Cli::command()
+        .disable_help_subcommand(true)
+        .about(env!("CARGO_PKG_DESCRIPTION"))
+        .override_usage("orbweb [COMMAND] [OPTIONS]");
+    orbweb.build();
+    let page = Man::new(orbweb.clone());
+    page.render_title(out)?;
+    page.render_name_section(out)?;
+    page.render_synopsis_section(out)?;
+    Roff::new().control("SH", ["COMMANDS"]).to_writer(out)?;
+    for command in orbweb.get_subcommands() {
+        render_command(command, out)?;
+    }
+    trailing_sections().to_writer(out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Describes a command, or each of the commands below it.
+fn render_command(command: &Command, out: &mut dyn Write) -> io::Result<()> {
+    if command.has_subcommands() {
+        return command
+            .get_subcommands()
+            .try_for_each(|subcommand| render_command(subcommand, out));
+    }
+    let usage = command.clone().render_usage().to_string();
+    let mut about = Roff::new();
+    about.control("SS", [usage.trim_start_matches("Usage: ")]);
+    about.text([roman(command.get_about().map(ToString::to_string).unwrap_or_default())]);
+    about.to_writer(out)?;
+    let mut options = Vec::new();
+    let command = command.clone().mut_arg("help", |flag| flag.hide(true));
+    Man::new(command).render_options_section(&mut options)?;
+    // The section's own heading would end the list of commands.
+    let options = String::from_utf8_lossy(&options).replace(".SH OPTIONS\n", "");
+    out.write_all(options.as_bytes())
+}
+
+fn trailing_sections() -> Roff {
+    let mut roff = Roff::new();
+    roff.control("SH", ["ENVIRONMENT"]).text([roman(ENVIRONMENT)]);
+    roff.control("SH", ["EXIT STATUS"]);
+    for (code, meaning) in EXIT_STATUS {
+        roff.control("TP", []).text([bold(code)]).text([roman(meaning)]);
+    }
+    roff
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn printed(print: impl FnOnce(&mut dyn Write) -> CommandResult) -> String {
+        let mut out = Vec::new();
+        print(&mut out).expect("a vector takes all");
+        String::from_utf8(out).expect("text")
+    }
+
+    /// All commands that do something, with the flags that users see.
+    fn commands() -> Vec<(String, Vec<String>)> {
+        fn collect(command: &Command, all: &mut Vec<(String, Vec<String>)>) {
+            let flags = command.get_arguments().filter(|flag| !flag.is_hide_set());
+            let flags = flags.filter_map(|flag| flag.get_long().map(|name| format!("--{name}")));
+            if !command.has_subcommands() {
+                all.push((command.get_name().to_owned(), flags.collect()));
+            }
+            command.get_subcommands().for_each(|subcommand| collect(subcommand, all));
+        }
+        let mut all = Vec::new();
+        collect(&Cli::command(), &mut all);
+        all
+    }
+
+    #[test]
+    fn the_man_page_has_all_commands_with_their_flags() {
+        let page = printed(man).replace('\\', "");
+        for (name, flags) in commands() {
+            let start = page.find(&format!(" {name}")).unwrap_or_else(|| panic!("no {name}"));
+            for flag in flags {
+                assert!(page[start..].contains(&flag), "{name} {flag}");
+            }
+        }
+        assert!(!page.contains("stop-with-stdin"), "hidden flags stay hidden");
+    }
+
+    #[test]
+    fn shells_complete_all_commands_with_their_flags() {
+        for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+            let script = printed(|out| completions(&CompletionFlags { shell }, out));
+            for (name, flags) in commands() {
+                assert!(script.contains(&name), "{shell}: {name}");
+                for flag in flags {
+                    // Fish is told the name of a flag alone.
+                    assert!(script.contains(flag.trim_start_matches("--")), "{shell}: {flag}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_closed_pipe_is_an_error_instead_of_a_panic() {
+        struct ClosedPipe;
+        impl Write for ClosedPipe {
+            fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+                Err(io::ErrorKind::BrokenPipe.into())
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let error = completions(&CompletionFlags { shell: Shell::Bash }, &mut ClosedPipe);
+        let error = error.expect_err("nobody reads");
+        assert!(
+            error
+                .downcast_ref::<io::Error>()
+                .is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe)
+        );
+    }
+}

@@ -1,9 +1,0 @@
-//! Keys of apps of Pusher.
-use super::{Knob, knobs_of};
-use crate::config::Config;
-
-/// The keys of `[pusher]`.
-pub(super) const PUSHER: &[Knob<Config>] = &knobs_of! { Config;
-    pusher.apps:
-        "Apps whose clients and services [speak Pusher](from-pusher.md), such as Laravel Echo. Each begins with the line `[[pusher.apps]]`, and has `id`, `key`, `secret` and the `namespace` of its channels. It may have `client_events`, `allowed_origins`, `user_prefix` and [webhooks](from-pusher.md#webhooks). The same on all nodes. Default: none.";
-};

@@ -1,0 +1,66 @@
+//! Secrets that protect nothing: those that everybody knows, because the documentation shows them, and those that
+//! are short enough to guess.
+use super::error::Problem;
+use super::secret::MASK;
+use super::settings::{API_KEYS_ALLOWED, HMAC_SECRET_ALLOWED, is_api_key, is_hmac_secret};
+use super::{Config, SecretString};
+
+/// Examples of `token.hmac_secret` and `api.keys` in earlier manuals.
+const DOC_EXAMPLES: [&str; 3] = [
+    "at least 32 bytes, shared with whoever issues tokens",
+    "at least 32 bytes, shared with the service that issues tokens",
+    "at-least-16-printable-characters",
+];
+
+impl Config {
+    /// A warning for each secret that is an example of the documentation. Development mode needs no secrets.
+    pub fn example_secret_warnings(&self) -> Vec<String> {
+        let is_example = |secret: &SecretString| DOC_EXAMPLES.contains(&secret.expose());
+        let token = self.token.hmac_secret.as_ref().is_some_and(is_example);
+        let api = self.api.keys.secrets().any(is_example);
+        let found = [
+            (token, "token.hmac_secret", "can make tokens for any user"),
+            (api, "api.keys", "can do everything by the server API"),
+        ];
+        let found = found.into_iter().filter(|(found, ..)| *found && !self.dev);
+        let warn = |(_, key, risk)| {
+            format!(
+                "`{key}` is the example of the documentation, so everybody {risk}: put in its place what `orbweb secret` prints"
+            )
+        };
+        found.map(warn).collect()
+    }
+
+    /// The secrets that are too short. Development mode takes them, because the tests of SDKs bring their own.
+    pub(super) fn weak_secret_errors(&self) -> Vec<Problem> {
+        let weak = self.weak_keys().into_iter().filter(|_| !self.dev);
+        let problem = |(key, allowed): (&str, &str)| Problem::InvalidValue {
+            key: key.to_owned(),
+            value: MASK.to_owned(),
+            origin: self.origin(key),
+            allowed: allowed.to_owned(),
+        };
+        weak.map(problem).collect()
+    }
+
+    /// The same as warnings.
+    pub(super) fn weak_secret_warnings(&self) -> impl Iterator<Item = String> {
+        self.weak_keys().into_iter().map(|(key, allowed)| {
+            format!(
+                "`{key}` is easy to guess, and only `dev` takes it: elsewhere it must be {allowed}"
+            )
+        })
+    }
+
+    /// The keys whose values are too short, with what they must be.
+    fn weak_keys(&self) -> Vec<(&'static str, &'static str)> {
+        let token = self.token.hmac_secret.as_ref();
+        let token = token.is_some_and(|secret| !is_hmac_secret(secret.expose()));
+        let api = !self.api.keys.secrets().all(|key| is_api_key(key.expose()));
+        let keys = [
+            (token, "token.hmac_secret", HMAC_SECRET_ALLOWED),
+            (api, "api.keys", API_KEYS_ALLOWED),
+        ];
+        keys.into_iter().filter(|(weak, ..)| *weak).map(|(_, key, reason)| (key, reason)).collect()
+    }
+}

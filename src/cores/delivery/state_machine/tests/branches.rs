@@ -1,0 +1,45 @@
+//! Lines of a stream that parted and are united again: which publications gateways deliver, and which
+//! positions they tell their clients.
+use super::*;
+
+#[test]
+fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge() {
+    for sees_new_owner in [true, false] {
+        let mut mesh = Mesh::with_copies(1);
+        let [owner, follower, gateway] = mesh.roles();
+        mesh.connect(gateway, 1);
+        ["1", "2", "3"].into_iter().for_each(|data| mesh.publish(owner, data));
+        // The next owner knows nothing of these publications, and begins the stream anew. The gateway asks it
+        // for the missing ones, or doesn't meet it before the first owner is back.
+        let mut offline = vec![owner];
+        offline.extend((!sees_new_owner).then_some(gateway));
+        let machines =
+            offline.iter().map(|node| (*node, mesh.machines.remove(node).expect("a node")));
+        let machines: Vec<_> = machines.collect();
+        let remaining: Vec<Incarnation> = mesh.machines.keys().copied().collect();
+        mesh.set_view(&remaining);
+        mesh.run(1_000);
+        mesh.publish(follower, "4");
+        mesh.machines.extend(machines);
+        mesh.set_view(&[owner, follower, gateway]);
+        mesh.run(2_000);
+        let take_delivered = |mesh: &mut Mesh| {
+            let take_delivered = std::mem::take(&mut mesh.delivered).into_iter();
+            take_delivered.map(|(_, _, text)| text).collect::<Vec<_>>()
+        };
+        assert_eq!(take_delivered(&mut mesh), ["1", "2", "3", "4"], "{sees_new_owner}");
+        assert_eq!(mesh.history_len(owner), Ok(4));
+        let advanced = std::mem::take(&mut mesh.advanced_positions);
+        assert!(matches!(advanced[..], [Position { offset: 4, .. }]), "{advanced:?}");
+        let new_epochs = std::mem::take(&mut mesh.new_epochs);
+        assert_eq!(new_epochs, 1, "to the line of the other side");
+        mesh.publish(owner, "5");
+        assert_eq!(
+            (take_delivered(&mut mesh), mesh.new_epochs),
+            (vec!["5".to_owned()], 1),
+            "and from it"
+        );
+        mesh.publish(owner, "6");
+        assert_eq!((take_delivered(&mut mesh), mesh.new_epochs), (vec!["6".to_owned()], 1));
+    }
+}

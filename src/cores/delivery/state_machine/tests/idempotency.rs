@@ -1,0 +1,208 @@
+//! Idempotency keys of publications that aren't kept: the owner remembers the key, and nothing else.
+use super::await_applied::{room, subscribe};
+use super::*;
+
+impl Mesh {
+    fn publish_keyed(&mut self, node: Incarnation, data: &'static str, key: &str) -> u64 {
+        let message = Arc::new(Message { data: data.into(), ..Message::default() });
+        let key = Some(key.into());
+        self.start_ephemeral_request(
+            node,
+            room(),
+            RequestKind::Operation(OperationBody::Publish { message, key }),
+        )
+    }
+
+    /// The owner of the room, its follower, and a node with a subscriber.
+    fn with_room(copies: u8) -> (Self, [Incarnation; 3]) {
+        let mut mesh = Self::with_copies(copies);
+        mesh.set_view(&[1, 2, 3].map(Incarnation));
+        let placement =
+            mesh.machines[&Incarnation(1)].ownership().cluster_state().placement.clone();
+        let roles: Vec<_> = placement.preference_list(room().slot(SLOTS)).collect();
+        let roles: [Incarnation; 3] = roles.try_into().expect("three nodes");
+        mesh.start_ephemeral_request(roles[2], room(), subscribe(7));
+        mesh.run(100);
+        (mesh, roles)
+    }
+
+    #[track_caller]
+    fn assert_published(&mut self, number: u64) {
+        let reply = self.replies.remove(&number);
+        assert!(matches!(reply, Some(Reply::Published { copies: 2.., .. })), "{reply:?}");
+    }
+}
+
+/// A publication of which a channel with history keeps only the key.
+fn key_only_publication(data: &'static str, key: &str) -> RequestKind {
+    let message = Arc::new(Message { data: data.into(), ..Message::default() });
+    RequestKind::Operation(OperationBody::PublishTransient { message, key: key.into() })
+}
+
+#[test]
+fn a_publication_is_delivered_once_per_key_even_after_the_owner_dies() {
+    for copies in [2, 3] {
+        let (mut mesh, [owner, follower, third]) = Mesh::with_room(copies);
+        for _ in 0..2 {
+            let published = mesh.publish_keyed(follower, "1", "k");
+            mesh.assert_published(published);
+        }
+        assert_eq!(mesh.take_publications(), [(third, "1".to_owned())]);
+        mesh.copies = 2;
+        mesh.kill(owner);
+        mesh.run(1_000);
+        let retry = mesh.publish_keyed(third, "1", "k");
+        mesh.run(200);
+        mesh.assert_published(retry);
+        assert_eq!(mesh.take_publications(), []);
+        let other = mesh.publish_keyed(third, "2", "l");
+        mesh.run(200);
+        mesh.assert_published(other);
+        assert_eq!(mesh.take_publications(), [(third, "2".to_owned())]);
+
+        let slot_data = mesh.machines[&follower].ownership().slot_data(room().slot(SLOTS));
+        let stream = slot_data.and_then(|slot_data| slot_data.stream(&room())).expect("a stream");
+        assert!(stream.is_empty(), "only the keys are kept");
+    }
+}
+
+#[test]
+fn a_new_follower_gets_earlier_keys_even_if_a_later_one_precedes_its_snapshot() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, third] = mesh.roles();
+    mesh.request(owner, key_only_publication("1", "earlier"));
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Follow { .. });
+    mesh.kill(follower);
+    mesh.request(owner, key_only_publication("2", "later"));
+    mesh.drop_if = |_| false;
+    mesh.run(3_000);
+    let slot_data =
+        mesh.machines[&third].ownership().slot_data(alice().slot(SLOTS)).expect("a copy");
+    for key in ["earlier", "later"] {
+        let known = slot_data.operation_of_key(&alice(), &key.into(), Millis(mesh.now));
+        assert!(known.is_some(), "{key}");
+    }
+}
+
+#[test]
+fn a_channel_with_history_can_store_only_the_key() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, third] = mesh.roles();
+    mesh.connect(third, 7);
+    let expected = Reply::Published { position: None, copies: 2 };
+    // The second comes while the first waits for its copy.
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    let both = [owner, third]
+        .map(|node| mesh.start_request(node, alice(), key_only_publication("1", "k")));
+    assert_eq!(mesh.take_publications(), []);
+    mesh.drop_if = |_| false;
+    mesh.run(1_000);
+    assert_eq!(mesh.take_publications(), [(third, "1".to_owned())]);
+    for number in both {
+        assert_eq!(mesh.replies.remove(&number), Some(expected.clone()));
+    }
+    // Publications that are kept have the same keys.
+    let keyed = |data: &'static str, key: &str| {
+        let message = Arc::new(Message { data: data.into(), ..Message::default() });
+        RequestKind::Operation(OperationBody::Publish { message, key: Some(key.into()) })
+    };
+    assert_eq!(mesh.request(follower, keyed("1", "k")), expected);
+    mesh.request(follower, keyed("2", "l"));
+    mesh.request(follower, key_only_publication("2", "l"));
+    assert_eq!(mesh.take_publications(), [(third, "2".to_owned())]);
+    mesh.kill(owner);
+    for (key, is_delivered) in [("k", false), ("l", false), ("m", true)] {
+        assert!(matches!(
+            mesh.request(follower, key_only_publication("3", key)),
+            Reply::Published { .. }
+        ));
+        assert_eq!(!mesh.take_publications().is_empty(), is_delivered, "{key}");
+    }
+    assert_eq!(mesh.history_len(follower), Ok(1));
+}
+
+#[test]
+fn a_key_only_publication_is_delivered_even_if_its_slot_moves() {
+    let mut mesh = Mesh::new();
+    let all @ [first, second, third] = mesh.roles();
+    mesh.connect(third, 7);
+    mesh.set_view_on(&all, &[second, third], &[first]);
+    mesh.run(1_000);
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
+    let number = mesh.start_request(third, alice(), key_only_publication("1", "k"));
+    assert_eq!((mesh.take_publications(), mesh.replies.remove(&number)), (vec![], None));
+    mesh.drop_if = |_| false;
+    mesh.set_view(&all);
+    mesh.run(1_000);
+    assert!(matches!(mesh.replies.remove(&number), Some(Reply::Published { .. })));
+    assert_eq!(mesh.take_publications(), [(third, "1".to_owned())]);
+}
+
+#[test]
+fn a_duplicate_key_blocks_no_other_publication() {
+    let (mut mesh, [owner, follower, third]) = Mesh::with_room(2);
+    let first = mesh.publish_keyed(follower, "1", "k");
+    mesh.run(100);
+    mesh.assert_published(first);
+    mesh.take_publications();
+    // The next follower gets no whole copy, so nobody knows how many nodes hold the first publication.
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Pulled { .. });
+    mesh.kill(owner);
+    mesh.publish_keyed(third, "1", "k");
+    let other = mesh.publish_keyed(third, "2", "l");
+    mesh.run(500);
+    mesh.assert_published(other);
+    assert_eq!(mesh.take_publications(), [(third, "2".to_owned())]);
+}
+
+#[test]
+fn a_follower_does_not_overtake_publications_that_the_owner_must_deliver() {
+    for key_only in [false, true] {
+        let mut mesh = Mesh::new();
+        let [owner, follower, _] = mesh.roles();
+        mesh.connect(follower, 7);
+        // The follower shows the first at once, and the owner doesn't hear of it.
+        mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
+        mesh.start_request(owner, alice(), publication("1"));
+        let message = Arc::new(Message { data: "2".into(), ..Message::default() });
+        let second =
+            if key_only { key_only_publication("2", "k") } else { RequestKind::Fanout(message) };
+        mesh.start_request(owner, alice(), second);
+        mesh.start_request(owner, alice(), publication("3"));
+        mesh.drop_if = |_| false;
+        mesh.run(1_000);
+        let expected = ["1", "2", "3"].map(|data| (follower, data.to_owned()));
+        assert_eq!(mesh.take_publications(), expected, "only the key is kept: {key_only}");
+    }
+}
+
+#[test]
+fn an_ephemeral_publication_is_delivered_after_earlier_stored_ones() {
+    let mut mesh = Mesh::new();
+    let [owner, _, third] = mesh.roles();
+    mesh.connect(third, 7);
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    mesh.start_request(owner, alice(), publication("1"));
+    let message = Arc::new(Message { data: "2".into(), ..Message::default() });
+    mesh.start_request(owner, alice(), RequestKind::Fanout(message));
+    assert_eq!(mesh.take_publications(), []);
+    mesh.drop_if = |_| false;
+    mesh.run(1_000);
+    assert_eq!(mesh.take_publications(), ["1", "2"].map(|data| (third, data.to_owned())));
+}
+
+#[test]
+fn a_node_configured_without_history_does_not_truncate_it() {
+    let mut mesh = Mesh::new();
+    let [owner, ..] = mesh.roles();
+    mesh.publish(owner, "1");
+    let message = Arc::new(Message { data: "2".into(), ..Message::default() });
+    let key = Some("k".into());
+    mesh.start_ephemeral_request(
+        owner,
+        alice(),
+        RequestKind::Operation(OperationBody::Publish { message, key }),
+    );
+    mesh.run(100);
+    assert_eq!(mesh.history_len(owner), Ok(2));
+}

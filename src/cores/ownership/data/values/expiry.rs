@@ -1,0 +1,86 @@
+//! The effects of time on values: they end, and tombstones that nobody needs any more are forgotten.
+use bytes::Bytes;
+
+use super::{LastChange, ValueTable};
+use crate::ownership::data::user::RECORD_TTL_MIN_MS;
+use crate::protocol::peer::PurgedKey;
+use crate::protocol::time::Millis;
+use crate::protocol::value::{KeySpace, ValueKey};
+
+/// A node that was neither owner nor follower for so long drops its values, once others have them.
+pub const STALE_VALUES_MS: u64 = RECORD_TTL_MIN_MS;
+/// How long a tombstone is kept. Tables without a history need it for twice as long as a stale copy lasts.
+pub const TOMBSTONE_TTL_MS: u64 = 2 * STALE_VALUES_MS;
+
+/// When time next does something to a key.
+pub(super) fn deadline(key: &ValueKey, last: &LastChange, is_live: bool) -> Millis {
+    match last.expires_at {
+        Some(expires_at) if !is_live => expires_at + TOMBSTONE_TTL_MS,
+        Some(expires_at) if key.space() != KeySpace::Jobs => expires_at,
+        _ => Millis(u64::MAX),
+    }
+}
+
+impl ValueTable {
+    /// Turns values that have ended into tombstones, and forgets old replies. A table with a history also forgets old
+    /// tombstones: its fingerprint doesn't depend on them.
+    pub fn expire(&mut self, now: Millis) {
+        self.replies.expire(now);
+        if now < self.next_expiry {
+            return;
+        }
+        let expired = self.live.iter().filter(|(key, last)| deadline(key, last, true) <= now);
+        let expired = expired.map(|(key, it)| {
+            (key.clone(), LastChange { bytes: Bytes::new(), has_expired: true, ..*it })
+        });
+        for (key, tombstone) in expired.collect::<Vec<_>>() {
+            self.remove(&key);
+            self.insert(key, tombstone, false);
+        }
+        if self.history.is_some() {
+            self.purgeable_tombstones(now).iter().for_each(|old| self.remove(&old.key));
+        }
+        let live = self.live.iter().map(|(key, last)| deadline(key, last, true));
+        let tombstones = self
+            .tombstones
+            .iter()
+            .map(|(key, last)| deadline(key, last, false).max(self.keep_tombstones_until));
+        self.next_expiry = live.chain(tombstones).min().unwrap_or(Millis(u64::MAX));
+    }
+
+    /// Keeps all tombstones for their usual time from now on: missing replicas may come back with older values.
+    pub fn keep_tombstones(&mut self, now: Millis) {
+        self.keep_tombstones_until = now + TOMBSTONE_TTL_MS;
+    }
+
+    /// The tombstones that can be forgotten.
+    pub fn purgeable_tombstones(&self, now: Millis) -> Vec<PurgedKey> {
+        if now < self.next_expiry.max(self.keep_tombstones_until) {
+            return Vec::new();
+        }
+        let old = self.tombstones.iter().filter(|(key, last)| deadline(key, last, false) <= now);
+        old.map(|(key, last)| PurgedKey { key: key.clone(), stamp: last.stamp }).collect()
+    }
+
+    /// Forgets keys of a table without a history, unless they were changed since.
+    pub fn purge(&mut self, keys: &[PurgedKey]) {
+        if self.history.is_some() {
+            return;
+        }
+        for PurgedKey { key, stamp } in keys {
+            if self.last(key).is_some_and(|last| last.stamp <= *stamp) {
+                self.remove(key);
+            }
+        }
+    }
+
+    /// Notes that this node owns the slot, or is to hold it.
+    pub fn touch(&mut self, now: Millis) {
+        self.touched_at = now;
+    }
+
+    /// Whether this node was neither owner nor follower for so long that others may soon forget deletions.
+    pub fn is_stale(&self, now: Millis) -> bool {
+        now.since(self.touched_at) >= STALE_VALUES_MS
+    }
+}

@@ -1,0 +1,81 @@
+//! Owners say which slots they own: after a claim to all nodes that it concerns, to each node that appears, and
+//! regularly to a node to which such a slot belongs by the placement. So two owners of one slot find each other.
+use std::collections::BTreeMap;
+
+use super::NO_CLAIM;
+use crate::mutant::{Rule, without};
+use crate::ownership::owner::Ownership;
+use crate::ownership::slot::output::Output;
+use crate::protocol::ids::{Epoch, Incarnation, Slot};
+use crate::protocol::peer::{Lane, RangeTerm};
+use crate::protocol::time::Millis;
+
+/// How often a node says that it owns slots that belong to others, while its view doesn't change.
+const ANNOUNCE_MISPLACED_MS: u64 = 1_000;
+
+impl Ownership {
+    /// The node `from` says that it owns slots. This node promises them to `from`, so its own next claim gets a
+    /// higher epoch.
+    pub fn handle_owned(
+        &mut self,
+        from: Incarnation,
+        (ranges, is_preferred_owner): (&[RangeTerm], bool),
+        now: Millis,
+        out: &mut Output,
+    ) {
+        if from == self.node.me {
+            return;
+        }
+        // The owner can now take in what this node holds of the slots.
+        self.node.pending.orphan_report.schedule_soon(now);
+        let mut conflicting = Vec::new();
+        for RangeTerm { slots, term } in ranges.iter().copied() {
+            for slot in slots.iter() {
+                let refused = self.promise_to(slot, Epoch { term, owner: from }, now);
+                if let Some(higher) = refused {
+                    if self.slots.owns(slot) {
+                        conflicting.push(slot);
+                    } else {
+                        // The higher epoch may belong to a claimant that never won. The owner must hear of
+                        // it, and claim the slot again above it.
+                        self.node.replies.fence(from, slot, higher);
+                    }
+                }
+                let may_reclaim = is_preferred_owner && !without(Rule::ClaimAgain);
+                if may_reclaim && self.claims.backoffs.remove(&slot).is_some() {
+                    // The owner agrees that the slot belongs here, so it won't go to and fro.
+                    self.claims.schedule(now);
+                }
+            }
+        }
+        if !conflicting.is_empty() {
+            // Both nodes own these slots, because they didn't see each other. The other one has the lower
+            // epoch: it steps down when it hears of this, and this node takes over what it has.
+            let slots = conflicting.iter().copied();
+            self.slots.announce(Lane::Control, &[from], (slots, false), out);
+            let slots = conflicting
+                .into_iter()
+                .map(|slot| self.pulls.stream_positions(&self.slots, slot))
+                .collect();
+            self.pulls.start(from, NO_CLAIM, slots, now, out);
+        }
+    }
+
+    /// For slots that this node owns although they belong to others: tells those others so. Either they never
+    /// heard of this node's ownership, or they own the slots too and this node never heard of that.
+    pub(crate) fn announce_misplaced(&mut self, now: Millis, out: &mut Output) {
+        if now.since(self.claims.announced_at) < ANNOUNCE_MISPLACED_MS {
+            return;
+        }
+        self.claims.announced_at = now;
+        let mut by_preferred_owner: BTreeMap<Incarnation, Vec<Slot>> = BTreeMap::new();
+        for slot in self.slots.iter().filter(|slot| slot.owner().is_some()) {
+            if let Some(preferred_owner) = slot.remote_preferred_owner(&self.node) {
+                by_preferred_owner.entry(preferred_owner).or_default().push(slot.id);
+            }
+        }
+        for (preferred_owner, slots) in by_preferred_owner {
+            self.slots.announce(Lane::Data, &[preferred_owner], (slots.into_iter(), true), out);
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Requests that waited for a claim and are older than the interest that their gateway told with its promise. Another
+//! owner may have served them long ago: a subscription would bring a client back that has left, and the end of one would
+//! remove the clients that came since.
+use std::collections::BTreeSet;
+
+use super::Claim;
+use crate::mutant::{Rule, without};
+use crate::ownership::slot::parked::OwnerRequest;
+use crate::ownership::slot::subscribers::Subscribers;
+use crate::protocol::ids::Incarnation;
+use crate::protocol::peer::{PeerFrame, Query};
+
+/// Which requests are older than the answers to a claim.
+pub(super) struct StaleRequests {
+    /// The gateways that have promised.
+    promised: BTreeSet<Incarnation>,
+    /// How many requests had come when the claim began. Later ones may be newer than an answer.
+    requests_received: u64,
+}
+
+impl StaleRequests {
+    pub(super) fn new(claim: &Claim) -> Self {
+        let promised = claim.acceptors.iter().filter(|(_, acceptor)| acceptor.promised);
+        Self {
+            promised: promised.map(|(node, _)| *node).collect(),
+            requests_received: claim.requests_received,
+        }
+    }
+
+    /// Whether a request has nothing to say any more. `audience` has what the gateways told with their promises.
+    pub(super) fn contains(
+        &self,
+        request: &OwnerRequest,
+        subscribers: Option<&Subscribers>,
+    ) -> bool {
+        if without(Rule::LatestInterest) {
+            return false;
+        }
+        if request.sequence > self.requests_received || !self.promised.contains(&request.from) {
+            return false;
+        }
+        let (channel, client) = match &request.frame {
+            PeerFrame::Unsubscribe { .. } | PeerFrame::Interest { .. } => return true,
+            PeerFrame::Query { channel, query: Query::Subscribe { info, .. }, .. } => {
+                (channel, info.as_ref().map(|info| info.client))
+            }
+            PeerFrame::Query { channel, query: Query::Resume(_), .. } => (channel, None),
+            _ => return false,
+        };
+        // A gateway that still waits for the answer has told the client as present.
+        !subscribers.is_some_and(|subscribers| subscribers.contains(request.from, channel, client))
+    }
+}

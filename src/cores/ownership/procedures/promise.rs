@@ -1,0 +1,91 @@
+//! A promise of a slot to another node. It ends this node's role in the slot, with everything that belongs to
+//! the role. An owner steps down in no other way.
+use crate::mutant::{Rule, without};
+use crate::ownership::owner::Ownership;
+use crate::ownership::slot::node_state::NodeState;
+use crate::ownership::slot::output::Output;
+use crate::ownership::slot::state::{PromiseResult, Role, SlotState};
+use crate::protocol::ids::{Epoch, Slot};
+use crate::protocol::peer::SlotEpoch;
+use crate::protocol::time::Millis;
+
+/// This node owned a slot and stepped down for a living claimant. By this node's view, the slot still belongs here.
+/// The node waits this long before it claims the slot back. By then, it should have the claimant's view.
+const RECLAIM_DELAY_MS: u64 = 500;
+/// A slot that is lost within this time after it was won isn't claimed back at once.
+const EARLY_LOSS_MS: u64 = 10_000;
+
+impl Ownership {
+    /// Promises a slot to another node. If a higher epoch was promised, returns that and changes nothing.
+    pub(crate) fn promise_to(&mut self, slot: Slot, epoch: Epoch, now: Millis) -> Option<Epoch> {
+        self.promise_to_claimant(slot, epoch, false, now)
+    }
+
+    /// Like [`Self::promise_to`]. `prepares_all`: the claimant asks all nodes that this one sees.
+    pub(super) fn promise_to_claimant(
+        &mut self,
+        slot: Slot,
+        epoch: Epoch,
+        prepares_all: bool,
+        now: Millis,
+    ) -> Option<Epoch> {
+        let (previous_epoch, previous_role) = match self.slots.promise(slot, epoch, self.node.me) {
+            PromiseResult::Refused(higher) => return Some(higher),
+            PromiseResult::RoleUnchanged => return None,
+            PromiseResult::Granted { previous_epoch, previous_role } => {
+                (previous_epoch, previous_role)
+            }
+        };
+        let NodeState { me, cluster, .. } = &self.node;
+        // The claimant then asks the old owner itself, and waits for the answer longer than a lease lasts.
+        let gets_prepare = prepares_all && cluster.is_live(previous_epoch.owner);
+        let must_fence = matches!(previous_role, Role::Follower(_))
+            || (!gets_prepare
+                && cluster.witnesses(previous_epoch.owner, slot).any(|node| node == *me))
+            || without(Rule::TargetedFencing);
+        if previous_epoch != Epoch::NONE && must_fence {
+            // The old owner may hear of this from nobody else. It counts on its followers and witnesses, so these tell
+            // it. If all nodes did, the end of a split would cost the square of their number.
+            self.node.replies.fence(previous_epoch.owner, slot, epoch);
+        }
+        self.pulls.pending_snapshots.cancel(slot);
+        if self.slots.get(slot).is_some_and(SlotState::has_data) {
+            // The slot's owner may lack something that is held here.
+            self.node.pending.orphan_report.schedule_soon(now);
+        }
+        self.claims.schedule(now);
+        // This node may be about to see the claimant's view, in which the slot belongs to the claimant. If it
+        // claimed the slot at once, the slot would go to and fro.
+        let NodeState { me, cluster, .. } = &self.node;
+        let is_preferred_owner = cluster.placement.preferred_owner(slot) == Some(*me);
+        match previous_role {
+            Role::Owner(owned) => {
+                if is_preferred_owner && !without(Rule::ClaimWhenStable) {
+                    self.claims.preemptors.record(epoch.owner, cluster.view.len(), now);
+                }
+                if is_preferred_owner && cluster.is_live(epoch.owner) {
+                    self.claims.back_off_at_least(RECLAIM_DELAY_MS, slot, now);
+                } else if now.since(owned.won_at) < EARLY_LOSS_MS {
+                    self.claims.back_off(slot, now);
+                }
+                owned.redirect_waiters(slot, epoch.owner, &mut self.node);
+            }
+            Role::Claimant(claimant) => {
+                self.claims.remove_slot(claimant.claim, slot);
+                self.claims.back_off(slot, now);
+            }
+            Role::Idle | Role::Follower(_) => {}
+        }
+        None
+    }
+
+    /// Steps down as owner of slots that another node has promised to others.
+    pub(crate) fn handle_fenced(&mut self, slots: &[SlotEpoch], now: Millis, out: &mut Output) {
+        for SlotEpoch { slot, epoch } in slots {
+            if *epoch > self.slots.promised(*slot) && epoch.owner != self.node.me {
+                self.promise_to(*slot, *epoch, now);
+                self.serve_parked(*slot, now, out);
+            }
+        }
+    }
+}

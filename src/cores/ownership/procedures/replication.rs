@@ -1,0 +1,212 @@
+//! Sends followers what they lack of all owned slots, and asks them to pull whole copies. Tells joining nodes when they
+//! have all they need.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::pull::ServedPulls;
+use super::slots::Slots;
+use crate::ownership::data::slot_data::SNAPSHOT_PART_BYTES;
+use crate::ownership::slot::follower::EARLY_DELIVERY_REPLICAS;
+use crate::ownership::slot::log::{Log, change_bytes};
+use crate::ownership::slot::node_state::SlotContext;
+use crate::ownership::slot::output::Output;
+use crate::protocol::ids::{Incarnation, Slot};
+use crate::protocol::peer::{FollowAck, FollowRequest, Lane, PeerFrame, SlotTail, TailAck};
+use crate::protocol::time::Millis;
+
+/// How often followers are told what is committed, if no later change tells them.
+const COMMIT_INTERVAL_MS: u64 = 100;
+/// How often the owner checks whether joining nodes hold all that they will need.
+const LEARNER_CHECK_MS: u64 = 200;
+/// An owner repeats `CaughtUp`, because the frame may be lost. All nodes send it, so the pause grows by this time for each
+/// live node.
+const CAUGHT_UP_RESEND_MS_PER_NODE: u64 = 20;
+/// The longest such pause.
+const CAUGHT_UP_RESEND_MS_MAX: u64 = 2_000;
+/// Slots named in one frame.
+const SLOTS_PER_FRAME: usize = 2_048;
+
+/// When followers were told last what happens without new changes.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicationTimers {
+    commits_sent_at: Millis,
+    learners_checked_at: Millis,
+    /// When each joining node was told last that it has all.
+    caught_up_sent_at: BTreeMap<Incarnation, Millis>,
+}
+
+impl ReplicationTimers {
+    /// Does what is due for followers.
+    pub(crate) fn tick(
+        &mut self,
+        slots: &mut Slots,
+        served: &ServedPulls,
+        cx: &mut SlotContext<'_>,
+    ) {
+        for slot in cx.node.pending.unacked.iter().copied().collect::<Vec<_>>() {
+            match slots.owned(slot).and_then(|owned| owned.state.log.as_deref_mut()) {
+                Some(log) => log.check_unresponsive_followers(slot, cx.now, cx.node),
+                None => {
+                    cx.node.pending.unacked.remove(&slot);
+                }
+            }
+        }
+        slots.request_snapshots(served, cx);
+        if cx.now.since(self.commits_sent_at) >= COMMIT_INTERVAL_MS {
+            self.commits_sent_at = cx.now;
+            slots.send_commits(cx);
+        }
+        if cx.now.since(self.learners_checked_at) >= LEARNER_CHECK_MS {
+            self.learners_checked_at = cx.now;
+            self.notify_learners(slots, cx);
+        }
+    }
+
+    /// Tells joining nodes once they hold whole copies of all that they will need from this owner.
+    fn notify_learners(&mut self, slots: &Slots, cx: &mut SlotContext<'_>) {
+        let cluster = &cx.node.cluster;
+        let resend_ms =
+            CAUGHT_UP_RESEND_MS_MAX.min(cluster.live.len() as u64 * CAUGHT_UP_RESEND_MS_PER_NODE);
+        self.caught_up_sent_at.retain(|_, sent_at| cx.now.since(*sent_at) < resend_ms);
+        let joining = cluster.joining.iter().map(|member| member.id.incarnation);
+        for node in joining.filter(|node| *node != cx.node.me) {
+            let is_caught_up = |(slot, log): (Slot, &Log)| {
+                let mut replicas =
+                    cluster.planned.preference_list(slot).take(cluster.replication_factor());
+                !replicas.any(|replica| replica == node)
+                    || log.followers.get(&node).is_some_and(|follower| follower.is_full_replica())
+            };
+            if !self.caught_up_sent_at.contains_key(&node) && slots.logs(cx.node).all(is_caught_up)
+            {
+                self.caught_up_sent_at.insert(node, cx.now);
+                cx.out.send(node, Lane::Control, PeerFrame::CaughtUp);
+            }
+        }
+    }
+}
+
+impl Slots {
+    /// Sends followers the changes that they lack. This is done once after each event, so that changes travel
+    /// together.
+    pub(crate) fn send_tails(&mut self, cx: &mut SlotContext<'_>) {
+        if cx.node.pending.unsent.is_empty() {
+            return;
+        }
+        let mut tails: BTreeMap<Incarnation, Vec<SlotTail>> = BTreeMap::new();
+        // Whether a change is committed as soon as one follower holds it: only if there are to be two copies,
+        // and two are required. An owner that serves with fewer copies must say so itself.
+        let cluster = &cx.node.cluster;
+        let one_follower_commits = !cx.node.journal.unsynced.is_enabled()
+            && [cluster.required_replicas(), cluster.replication_factor()]
+                == [usize::from(EARLY_DELIVERY_REPLICAS); 2];
+        for slot in std::mem::take(&mut cx.node.pending.unsent) {
+            let Some(mut owned) = self.owned(slot) else { continue };
+            let term = owned.term();
+            let Some(log) = owned.log_mut() else { continue };
+            log.collect_tails(term, one_follower_commits, cx.now, &mut tails);
+            cx.node.pending.unsent_commits.insert(slot);
+            owned.try_commit(cx);
+        }
+        for (node, tails) in tails {
+            send_in_parts(node, tails, cx.out);
+        }
+    }
+
+    /// Notes which changes a follower holds.
+    pub(crate) fn handle_acks(
+        &mut self,
+        from: Incarnation,
+        acks: Vec<TailAck>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        for ack in acks {
+            if let Some(mut slot) = self.owned_in(ack.slot, ack.term) {
+                slot.handle_ack(from, ack, cx);
+            }
+        }
+    }
+
+    /// Notes that a follower has whole copies of slots.
+    pub(crate) fn handle_snapshot_acks(
+        &mut self,
+        from: Incarnation,
+        snapshots: &[FollowAck],
+        cx: &mut SlotContext<'_>,
+    ) {
+        for snapshot in snapshots.iter().copied() {
+            if let Some(mut slot) = self.owned_in(snapshot.slot, snapshot.term) {
+                slot.handle_snapshot_ack(from, snapshot, cx);
+            }
+        }
+    }
+
+    /// Tells followers what is committed if no later change has told them. They must know it if the owner
+    /// dies.
+    fn send_commits(&mut self, cx: &mut SlotContext<'_>) {
+        let mut commits: BTreeMap<Incarnation, Vec<SlotTail>> = BTreeMap::new();
+        for slot in std::mem::take(&mut cx.node.pending.unsent_commits) {
+            let Some(owned) = self.owned(slot) else { continue };
+            let log = owned.state.log.as_deref();
+            log.into_iter().for_each(|log| log.collect_commits(owned.term(), &mut commits));
+        }
+        for (node, tails) in commits {
+            for tails in tails.chunks(SLOTS_PER_FRAME) {
+                let tails = tails.to_vec();
+                cx.out.send(node, Lane::Data, PeerFrame::Replicate { tails });
+            }
+        }
+    }
+
+    /// Asks followers that have no whole copy to pull one.
+    pub(crate) fn request_snapshots(&mut self, served: &ServedPulls, cx: &mut SlotContext<'_>) {
+        let slots = std::mem::take(&mut cx.node.pending.needs_snapshot);
+        cx.node.pending.needs_snapshot = self.request_snapshots_for(slots, served, cx);
+    }
+
+    /// The same for some slots. Returns those that still have such followers.
+    pub(crate) fn request_snapshots_for(
+        &mut self,
+        mut slots: BTreeSet<Slot>,
+        served: &ServedPulls,
+        cx: &mut SlotContext<'_>,
+    ) -> BTreeSet<Slot> {
+        let mut requests: BTreeMap<Incarnation, Vec<FollowRequest>> = BTreeMap::new();
+        slots.retain(|slot| {
+            let is_sending = |node| served.is_sending(node, *slot, cx.now);
+            let Some(mut owned) = self.owned(*slot) else { return false };
+            let (term, takeover_index) = (owned.term(), owned.state.values.takeover_index);
+            let Some((log, data)) = owned.log_and_data() else { return false };
+            !log.request_snapshots((term, data, takeover_index), is_sending, cx.now, &mut requests)
+        });
+        for (node, node_requests) in requests {
+            for slots in node_requests.chunks(SLOTS_PER_FRAME) {
+                cx.out.send(node, Lane::Control, PeerFrame::Follow { slots: slots.to_vec() });
+            }
+        }
+        slots
+    }
+}
+
+fn send_in_parts(node: Incarnation, tails: Vec<SlotTail>, out: &mut Output) {
+    let mut part = Vec::new();
+    let mut bytes = 0;
+    for mut tail in tails {
+        let mut rest = std::mem::take(&mut tail.changes).into_iter().peekable();
+        while rest.peek().is_some() {
+            let mut chunk = SlotTail { changes: vec![], ..tail.clone() };
+            while let Some(change) = rest.next_if(|_| bytes < SNAPSHOT_PART_BYTES) {
+                bytes += change_bytes(&change);
+                chunk.changes.push(change);
+            }
+            tail.after += chunk.changes.len() as u64;
+            part.push(chunk);
+            if bytes >= SNAPSHOT_PART_BYTES {
+                let tails = std::mem::take(&mut part);
+                out.send(node, Lane::Data, PeerFrame::Replicate { tails });
+                bytes = 0;
+            }
+        }
+    }
+    if !part.is_empty() {
+        out.send(node, Lane::Data, PeerFrame::Replicate { tails: part });
+    }
+}

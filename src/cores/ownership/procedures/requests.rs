@@ -1,0 +1,118 @@
+//! Requests of gateways. The owner of a slot serves them. Other nodes name the owner, or keep a request while they claim
+//! the slot.
+use crate::ownership::owner::Ownership;
+use crate::ownership::slot::node_state::NodeState;
+use crate::ownership::slot::output::Output;
+use crate::ownership::slot::parked::OwnerRequest;
+use crate::ownership::slot::state::Role;
+use crate::protocol::ids::{Epoch, Incarnation, Slot};
+use crate::protocol::peer::{Lane, PeerFrame};
+use crate::protocol::time::Millis;
+use crate::protocol::value::{ValueKey, ValueState};
+
+/// Where a request can be served.
+enum Route {
+    /// Here and now.
+    Serve,
+    /// Probably here, but not yet.
+    Park,
+    /// At this other node, if one is known.
+    Redirect(Option<Incarnation>),
+}
+
+impl Ownership {
+    /// Takes a request that has just come. If its sender has promised a higher epoch than all that this node knows, this
+    /// node's ownership is over.
+    pub(crate) fn handle_request(
+        &mut self,
+        from: Incarnation,
+        frame: PeerFrame,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        let Some((slot, epoch)) = slot_and_epoch(&frame) else { return };
+        if epoch > self.slots.promised(slot) {
+            self.promise_to(slot, epoch, now);
+        }
+        let request = self.node.parked.receive(from, frame, now);
+        self.dispatch_request(slot, request, now, out);
+    }
+
+    /// The answer to a request of this node to read a key of the slot, if this node would give it at once.
+    pub fn try_read_value(&self, slot: Slot, key: &ValueKey, now: Millis) -> Option<ValueState> {
+        let NodeState { me, cluster, parked, .. } = &self.node;
+        let is_preferred_owner = cluster.placement.preferred_owner(slot) == Some(*me);
+        let must_wait = parked.has_requests(slot) || self.leases.has_stalled(now);
+        let serves =
+            is_preferred_owner && !must_wait && matches!(self.route(slot, now), Route::Serve);
+        self.slots.get(slot).filter(|_| serves)?.current_value(key, &self.node, now)
+    }
+
+    /// Serves the requests that have waited for a slot, in order, or sends them on.
+    pub(crate) fn serve_parked(&mut self, slot: Slot, now: Millis, out: &mut Output) {
+        for request in self.node.unpark(slot) {
+            self.dispatch_request(slot, request, now, out);
+        }
+    }
+
+    fn dispatch_request(
+        &mut self,
+        slot: Slot,
+        request: OwnerRequest,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        match self.route(slot, now) {
+            Route::Serve => {
+                if let Some(mut owned) = self.slots.owned(slot) {
+                    owned.handle_request(request, &mut self.node.context(now, out));
+                }
+            }
+            Route::Park => self.node.parked.park(slot, request, out),
+            Route::Redirect(owner) => match request.frame {
+                PeerFrame::Fanout { slot, channel, message, forwarded: false } => {
+                    if let Some(owner) = owner {
+                        let frame = PeerFrame::Fanout { slot, channel, message, forwarded: true };
+                        out.send(owner, Lane::Data, frame);
+                    }
+                }
+                _ => request.redirect(owner, out),
+            },
+        }
+    }
+
+    /// Decides where a request for a slot can be served. That depends on who owns the slot, never on what the request
+    /// asks for.
+    fn route(&self, slot: Slot, now: Millis) -> Route {
+        let (me, cluster) = (self.node.me, &self.node.cluster);
+        let preferred_owner = cluster.placement.preferred_owner(slot);
+        let Some(state) = self.slots.get(slot) else { return Route::Redirect(preferred_owner) };
+        match state.role() {
+            Role::Owner(_) if cluster.required_replicas() > 0 => Route::Serve,
+            Role::Owner(_) | Role::Claimant(_) => Route::Park,
+            Role::Idle | Role::Follower(_) if preferred_owner == Some(me) => {
+                // The living node to which this one leaves the slot for now.
+                let claimant = Some(state.promised().owner).filter(|claimant| {
+                    let must_wait = self.claims.is_backing_off(slot, now)
+                        || self.claims.preemptors.defers_to(*claimant, now);
+                    must_wait && *claimant != me && cluster.is_live(*claimant)
+                });
+                claimant.map_or(Route::Park, |claimant| Route::Redirect(Some(claimant)))
+            }
+            Role::Idle | Role::Follower(_) => Route::Redirect(preferred_owner),
+        }
+    }
+}
+
+/// The slot that a request is about, and the highest epoch that its sender promised for it.
+fn slot_and_epoch(request: &PeerFrame) -> Option<(Slot, Epoch)> {
+    match request {
+        PeerFrame::Operation(operation) => Some((operation.slot, operation.epoch)),
+        PeerFrame::Query { slot, epoch, .. } => Some((*slot, *epoch)),
+        PeerFrame::Fanout { slot, .. } | PeerFrame::Unsubscribe { slot, .. } => {
+            Some((*slot, Epoch::NONE))
+        }
+        PeerFrame::Interest { interest, .. } => Some((interest.slot, Epoch::NONE)),
+        _ => None,
+    }
+}

@@ -1,0 +1,92 @@
+//! Tells the operator's backend what happens in the slots that this node owns. The owner sends only committed events,
+//! and for each slot one batch at a time. The slot keeps the events until the backend has confirmed them, and repeats
+//! them if that takes too long. If the owner changes meanwhile, the next one tells them again.
+use std::collections::BTreeMap;
+
+use crate::mutant::{Rule, without};
+use crate::ownership::owner::Ownership;
+use crate::ownership::slot::events::NextBatch;
+use crate::ownership::slot::output::Output;
+use crate::protocol::backend::EventBatch;
+use crate::protocol::channel::Channel;
+use crate::protocol::ids::Slot;
+use crate::protocol::peer::{Change, EventWatermark};
+use crate::protocol::time::Millis;
+
+/// A batch that isn't confirmed is told again after this time. The node must have given up sending it by then.
+pub const REDELIVERY_MS: u64 = 10_000;
+/// Batches that may wait for the backend. Other slots have their turn when some are confirmed.
+pub const BATCHES_MAX: usize = 64;
+
+/// A batch that the backend hasn't confirmed.
+#[derive(Debug)]
+struct InFlightBatch {
+    number: u64,
+    sent_at: Millis,
+    /// The events that all holders forget once the backend confirms the batch.
+    watermarks: Vec<EventWatermark>,
+    /// The user or channel of the last event.
+    subject: Channel,
+}
+
+/// See the module. Empty if the backend wants no events.
+#[derive(Debug, Default)]
+pub(crate) struct WebhookDispatch {
+    in_flight: BTreeMap<Slot, InFlightBatch>,
+    last_batch: u64,
+    /// The slot that has the next turn.
+    next_slot: Slot,
+}
+
+impl Ownership {
+    /// Tells the backend what is new.
+    pub(crate) fn dispatch_webhooks(&mut self, now: Millis, out: &mut Output) {
+        let due = &self.node.pending.with_events;
+        if due.is_empty() || self.node.cluster.required_replicas() == 0 {
+            return;
+        }
+        let (before, after): (Vec<Slot>, Vec<Slot>) =
+            due.iter().partition(|slot| **slot < self.webhooks.next_slot);
+        self.webhooks.in_flight.retain(|_, batch| now.since(batch.sent_at) < REDELIVERY_MS);
+        for slot in after.into_iter().chain(before) {
+            if self.webhooks.in_flight.len() >= BATCHES_MAX {
+                self.webhooks.next_slot = slot;
+                return;
+            }
+            if self.webhooks.in_flight.contains_key(&slot) {
+                continue;
+            }
+            let Some(mut owned) = self.slots.owned(slot) else {
+                self.node.pending.with_events.remove(&slot);
+                continue;
+            };
+            let next = owned.next_batch(now, &mut self.node);
+            let Some(NextBatch { events, watermarks, subject }) = next else { continue };
+            self.webhooks.last_batch += 1;
+            let number = self.webhooks.last_batch;
+            self.webhooks
+                .in_flight
+                .insert(slot, InFlightBatch { number, sent_at: now, watermarks, subject });
+            out.webhook_batches.push(EventBatch { slot, number, events });
+            if without(Rule::RetainEventsUntilAcked) {
+                self.handle_webhook_ack(slot, number, now, out);
+            }
+        }
+    }
+
+    /// Notes that the backend has confirmed a batch. All nodes that hold the slot forget its events.
+    pub fn handle_webhook_ack(&mut self, slot: Slot, number: u64, now: Millis, out: &mut Output) {
+        let owned = self.slots.owned(slot);
+        // If the slot takes no change now, the batch is told again.
+        if owned.as_ref().is_some_and(|owned| !owned.state.can_append(&self.node))
+            || self.webhooks.in_flight.get(&slot).is_none_or(|batch| batch.number != number)
+        {
+            return;
+        }
+        if let (Some(batch), Some(mut owned)) = (self.webhooks.in_flight.remove(&slot), owned) {
+            let change =
+                Change::EventsDelivered { subject: batch.subject, watermarks: batch.watermarks };
+            owned.apply_change(change, None, &mut self.node.context(now, out));
+        }
+    }
+}

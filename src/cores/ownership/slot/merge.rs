@@ -1,0 +1,56 @@
+//! Takes in a copy of a slot that this node has pulled.
+use super::node_state::NodeState;
+use super::state::SlotState;
+use crate::protocol::channel::Channel;
+use crate::protocol::ids::{Epoch, Incarnation};
+use crate::protocol::peer::SlotSnapshot;
+use crate::protocol::time::Millis;
+
+/// The result of merging a copy.
+pub(crate) struct MergeResult {
+    /// Whether the data has changed.
+    pub(crate) changed: bool,
+    /// Whether all of the copy fitted to what was here.
+    pub(crate) is_complete: bool,
+    /// The highest epoch in the streams and records that it names.
+    pub(crate) epoch: Option<Epoch>,
+}
+
+impl SlotState {
+    /// Merges a copy from a node with what is held.
+    pub(crate) fn merge(
+        &mut self,
+        mut snapshot: SlotSnapshot,
+        from: Incarnation,
+        now: Millis,
+        node: &mut NodeState,
+    ) -> MergeResult {
+        if let Some(log) = self.log() {
+            log.limit_committed(&mut snapshot);
+        }
+        let streams = snapshot.streams.iter().map(|stream| &stream.channel);
+        let users = snapshot.users.iter().map(|user| &user.user);
+        let channels: Vec<Channel> = streams.chain(users).cloned().collect();
+        let promised = self.promised();
+        let from_owner = promised.owner == from;
+        // The disk knows less of what is committed, and may lack early changes. So it could merge two tables differently.
+        let has_table = snapshot.extras.as_ref().is_some_and(|extras| extras.table_part.is_some());
+        let table = self.data().map(|data| &data.values).filter(|_| has_table);
+        if table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes()) {
+            node.journal.mark_for_rewrite(self.id);
+        }
+        node.journal.append_snapshot(&snapshot, from_owner);
+        let data = self.data_or_insert(&mut node.slots_with_data);
+        let (before, bytes) = (data.digest(), data.bytes());
+        let is_applied = data.merge_from(snapshot, from_owner, now);
+        // The owner's changes must continue its table.
+        let has_gap = from_owner && has_table && data.values.buffered_epoch() == Some(promised);
+        let is_complete = is_applied && !has_gap;
+        node.memory.usage.record_resize(data, bytes);
+        MergeResult {
+            changed: data.digest() != before,
+            is_complete,
+            epoch: data.max_epoch_of(&channels),
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Frames that the cores want to send, collected in order while an event is handled.
+use crate::ownership::slot::subscribers::Gateways;
+use crate::protocol::backend::EventBatch;
+use crate::protocol::ids::Incarnation;
+use crate::protocol::peer::{Lane, PeerFrame};
+
+/// A frame to be sent. This node itself may be one of the receivers.
+#[derive(Debug)]
+pub struct OutgoingFrame {
+    /// The receivers.
+    pub to: Gateways,
+    /// The lane.
+    pub lane: Lane,
+    /// The frame.
+    pub frame: PeerFrame,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Output {
+    /// The frames, in order.
+    pub frames: Vec<OutgoingFrame>,
+    /// Whether this node, which is joining, now has copies of all that it will own or follow.
+    pub caught_up: bool,
+    /// Events for the operator's backend.
+    pub webhook_batches: Vec<EventBatch>,
+}
+
+impl Output {
+    /// Sends a frame to one node.
+    pub fn send(&mut self, to: Incarnation, lane: Lane, frame: PeerFrame) {
+        self.frames.push(OutgoingFrame { to: [to].into_iter().collect(), lane, frame });
+    }
+
+    /// Sends a frame to several nodes; nothing if there are none.
+    pub fn send_all(&mut self, to: &[Incarnation], lane: Lane, frame: PeerFrame) {
+        if !to.is_empty() {
+            self.frames.push(OutgoingFrame { to: to.iter().copied().collect(), lane, frame });
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! The audience of one slot: which gateways want which channels, and which clients are present there. Only
+//! the owner keeps it. Gateways tell the owner what they want, and tell each new owner again.
+mod channel;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::ownership::data::slot_data::hash_position;
+use crate::ownership::slot::output::Output;
+use crate::protocol::channel::Channel;
+use crate::protocol::ids::{ClientId, Incarnation, Position, Slot};
+use crate::protocol::message::ClientInfo;
+use crate::protocol::peer::{
+    ChannelInterest, FRAME_BYTES_MAX, InterestBound, InterestSpan, Lane, PeerFrame,
+};
+use crate::small_map::SmallMap;
+pub use channel::{ChannelSubscribers, PresenceStats};
+
+/// Most clients in the presence of a channel. Further ones are subscribed, but not shown.
+pub const PRESENCE_CLIENTS_MAX: usize = 20_000;
+/// Most bytes in the presence of a channel: the answer to a question about it is one frame.
+pub const PRESENCE_BYTES_MAX: usize = 20 << 20;
+const _: () = assert!(PRESENCE_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "a frame has room for it");
+/// Roughly the bytes of one part of a gateway's interest. Parts are small, so that no frame holds up others
+/// for long.
+pub(crate) const PART_BYTES: usize = 256 * 1024;
+
+/// Bytes counted for a channel in a part, beside its name and its clients.
+const CHANNEL_OVERHEAD_BYTES: usize = 128;
+
+/// A list of gateways.
+pub type Gateways = SmallVec<[Incarnation; 4]>;
+
+/// A client that came or left, and the gateways to tell.
+#[derive(Clone, PartialEq, Debug)]
+pub struct PresenceChange {
+    /// The channel.
+    pub channel: Channel,
+    /// The gateways to tell.
+    pub gateways: Gateways,
+    /// The client.
+    pub info: ClientInfo,
+}
+
+/// Tells gateways that clients are `here`, or have left.
+pub(crate) fn broadcast_presence(
+    slot: Slot,
+    changes: impl IntoIterator<Item = PresenceChange>,
+    joined: bool,
+    out: &mut Output,
+) {
+    for PresenceChange { channel, gateways, info } in changes {
+        out.send_all(&gateways, Lane::Data, PeerFrame::Presence { slot, channel, info, joined });
+    }
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Subscribers {
+    channels: SmallMap<Channel, Box<ChannelSubscribers>>,
+    /// Bytes of the clients in all channels.
+    bytes: usize,
+}
+
+impl Subscribers {
+    /// About the bytes that the clients in all channels take in memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The gateways that want a channel.
+    pub fn gateways(&self, channel: &Channel) -> &[Incarnation] {
+        self.channels.get(channel).map_or(&[], |subscribers| &subscribers.gateways)
+    }
+
+    /// Whether any gateway wants a channel. For a seat: whether its user is in the channel.
+    pub fn has_subscribers(&self, channel: &Channel) -> bool {
+        match channel.as_presence_entry() {
+            Some((user, channel)) => {
+                self.channels.get(&channel).is_some_and(|it| it.has_user(user))
+            }
+            None => !self.gateways(channel).is_empty(),
+        }
+    }
+
+    /// The seats of a channel's users.
+    pub(crate) fn presence_entries(&self, channel: &Channel) -> impl Iterator<Item = Channel> {
+        let users =
+            self.channels.get(channel).into_iter().flat_map(|subscribers| subscribers.users());
+        users.filter_map(|user| channel.presence_entry(user))
+    }
+
+    /// Whether a gateway wants a channel, and has told this client as present, if one is named.
+    pub(crate) fn contains(
+        &self,
+        gateway: Incarnation,
+        channel: &Channel,
+        client: Option<ClientId>,
+    ) -> bool {
+        self.channels.get(channel).is_some_and(|subscribers| {
+            subscribers.gateways.contains(&gateway)
+                && client.is_none_or(|client| subscribers.has_client(client, gateway))
+        })
+    }
+
+    /// Adds a gateway to a channel, and a client to its presence. Returns the gateways to tell of
+    /// the client, if it is new and the channel announces clients.
+    pub fn subscribe(
+        &mut self,
+        gateway: Incarnation,
+        channel: &Channel,
+        join_leave: bool,
+        info: Option<ClientInfo>,
+    ) -> Option<PresenceChange> {
+        let subscribers = self.channels.get_or_default(channel.clone());
+        subscribers.join_leave = join_leave;
+        if let Err(at) = subscribers.gateways.binary_search(&gateway) {
+            subscribers.gateways.insert(at, gateway);
+        }
+        let info = info?;
+        let before = subscribers.bytes();
+        let was_present = subscribers.remove(info.client).is_some();
+        let announced = (join_leave && !was_present).then(|| info.clone());
+        let is_listed = subscribers.add(gateway, info);
+        self.bytes = self.bytes + subscribers.bytes() - before;
+        announced.filter(|_| is_listed).map(|info| subscribers.presence_change(channel, info))
+    }
+
+    /// Removes a client from a channel's presence. With `detach`, removes the gateway from the channel with
+    /// all its clients. Returns the gateways to tell of the clients that left.
+    pub fn unsubscribe(
+        &mut self,
+        gateway: Incarnation,
+        channel: &Channel,
+        client: ClientId,
+        detach: bool,
+    ) -> Vec<PresenceChange> {
+        let Some(subscribers) = self.channels.get_mut(channel) else { return vec![] };
+        let left: Vec<ClientId> = match detach {
+            true => {
+                subscribers.listed_of(gateway).chain(subscribers.unlisted_of(gateway)).collect()
+            }
+            false => {
+                Some(client).filter(|c| subscribers.has_client(*c, gateway)).into_iter().collect()
+            }
+        };
+        if detach {
+            subscribers.gateways.retain(|g| *g != gateway);
+        }
+        let before = subscribers.bytes();
+        let left: Vec<ClientInfo> =
+            left.into_iter().filter_map(|c| subscribers.remove(c)).collect();
+        self.bytes -= before - subscribers.bytes();
+        let announced = left.into_iter().filter(|_| subscribers.join_leave);
+        let changes = announced.map(|info| subscribers.presence_change(channel, info)).collect();
+        if subscribers.gateways.is_empty() {
+            self.channels.remove(channel);
+        }
+        changes
+    }
+
+    /// Replaces a gateway's interest within one span of the slot. Returns the gateways to tell of the clients
+    /// that came, and those to tell of the clients that left.
+    pub fn replace(
+        &mut self,
+        gateway: Incarnation,
+        interest: Vec<ChannelInterest>,
+        span: &InterestSpan,
+    ) -> (Vec<PresenceChange>, Vec<PresenceChange>) {
+        let mut joined = Vec::new();
+        let kept: BTreeMap<Channel, BTreeSet<ClientId>> = interest
+            .iter()
+            .map(|c| (c.channel.clone(), c.present.iter().map(|info| info.client).collect()))
+            .collect();
+        let left = self.retain(gateway, |channel, client| {
+            if !span.contains(channel, client) {
+                return Some(true);
+            }
+            kept.get(channel).map(|clients| client.is_none_or(|c| clients.contains(&c)))
+        });
+        for ChannelInterest { channel, options, present, .. } in interest {
+            joined.extend(self.subscribe(gateway, &channel, options.join_leave, None));
+            for info in present {
+                joined.extend(self.subscribe(gateway, &channel, options.join_leave, Some(info)));
+            }
+        }
+        (joined, left)
+    }
+
+    /// Forgets a gateway. Returns the gateways to tell of the clients that left with it.
+    pub fn remove_gateway(&mut self, gateway: Incarnation) -> Vec<PresenceChange> {
+        self.retain(gateway, |_, _| None)
+    }
+
+    /// Removes a part of a gateway's interest. `keep` returns `None` if the gateway doesn't want the channel
+    /// any more, and otherwise whether the client stays.
+    fn retain(
+        &mut self,
+        gateway: Incarnation,
+        keep: impl Fn(&Channel, Option<ClientId>) -> Option<bool>,
+    ) -> Vec<PresenceChange> {
+        let mut left = Vec::new();
+        let bytes = &mut self.bytes;
+        self.channels.retain(|channel, subscribers| {
+            let before = subscribers.bytes();
+            if keep(channel, None).is_none() {
+                subscribers.gateways.retain(|g| *g != gateway);
+            }
+            let clients = subscribers.listed_of(gateway).chain(subscribers.unlisted_of(gateway));
+            let removed = clients.filter(|client| !keep(channel, Some(*client)).unwrap_or(false));
+            for client in removed.collect::<Vec<_>>() {
+                if let Some(info) = subscribers.remove(client)
+                    && subscribers.join_leave
+                {
+                    left.push(subscribers.presence_change(channel, info));
+                }
+            }
+            *bytes -= before - subscribers.bytes();
+            !subscribers.gateways.is_empty()
+        });
+        left
+    }
+
+    /// The clients that a channel's presence shows.
+    pub fn present(&self, channel: &Channel) -> impl Iterator<Item = &ClientInfo> {
+        self.channels.get(channel).into_iter().flat_map(|subscribers| subscribers.present())
+    }
+
+    /// How many clients and users are in a channel.
+    pub fn presence_stats(&self, channel: &Channel) -> PresenceStats {
+        self.channels
+            .get(channel)
+            .map(|subscribers| subscribers.presence_stats())
+            .unwrap_or_default()
+    }
+
+    /// The fingerprint of a gateway's interest, as the owner knows it. If the gateway's own ([`interest_digest`])
+    /// differs, it sends everything again. It also differs once presence has room for clients that weren't shown.
+    pub fn digest(&self, gateway: Incarnation) -> u64 {
+        let channels = self.channels.iter().filter(|(_, a)| a.gateways.contains(&gateway));
+        interest_digest(channels.map(|(channel, subscribers)| {
+            let unlisted =
+                subscribers.unlisted_of(gateway).filter(|_| subscribers.is_nearly_full());
+            let mut clients: Vec<_> = subscribers.listed_of(gateway).chain(unlisted).collect();
+            clients.sort_unstable();
+            (channel, clients)
+        }))
+    }
+
+    /// The gateways that want any channel. Some come more than once.
+    pub fn all_gateways(&self) -> impl Iterator<Item = Incarnation> {
+        self.channels.values().flat_map(|subscribers| subscribers.gateways.iter().copied())
+    }
+
+    /// The channels that any gateway wants.
+    pub fn channels(&self) -> impl Iterator<Item = &Channel> {
+        self.channels.keys()
+    }
+
+    /// The channels that a gateway wants.
+    pub fn channels_of(&self, gateway: Incarnation) -> impl Iterator<Item = &Channel> {
+        let subscribed = self.channels.iter().filter(move |(_, a)| a.gateways.contains(&gateway));
+        subscribed.map(|(channel, _)| channel)
+    }
+}
+
+/// Cuts a gateway's interest in a slot into parts of about `PART_BYTES`, in order. The span beside each part says
+/// which stretch it replaces.
+pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInterest>, InterestSpan)> {
+    let mut parts = Vec::new();
+    let mut part: Vec<ChannelInterest> = Vec::new();
+    let mut bytes = 0;
+    let mut after = None;
+    for ChannelInterest { channel, options, position, present } in interest {
+        let empty_interest = |position| {
+            let (channel, present) = (channel.clone(), vec![]);
+            ChannelInterest { channel, options, position, present }
+        };
+        let mut reserve =
+            |part: &mut Vec<ChannelInterest>, bytes: &mut usize, added_bytes: usize| {
+                if *bytes > 0 && *bytes + added_bytes > PART_BYTES {
+                    let up_to = part.last().map(end_mark);
+                    let span =
+                        InterestSpan { after: std::mem::replace(&mut after, up_to.clone()), up_to };
+                    parts.push((std::mem::take(part), span));
+                    *bytes = 0;
+                }
+                *bytes += added_bytes;
+            };
+        reserve(&mut part, &mut bytes, channel.as_str().len() + CHANNEL_OVERHEAD_BYTES);
+        part.push(empty_interest(position));
+        for info in present {
+            reserve(&mut part, &mut bytes, info.size_bytes());
+            if part.is_empty() {
+                // An earlier part has told how far it was delivered.
+                part.push(empty_interest(None));
+            }
+            part.last_mut().into_iter().for_each(|channel| channel.present.push(info.clone()));
+        }
+    }
+    parts.push((part, InterestSpan { after, up_to: None }));
+    parts
+}
+
+/// Roughly the bytes that interest takes in a frame.
+pub(crate) fn interest_bytes(interest: &[ChannelInterest]) -> usize {
+    let channels = interest.iter().map(|it| {
+        let present = it.present.iter().map(ClientInfo::size_bytes);
+        it.channel.as_str().len() + CHANNEL_OVERHEAD_BYTES + present.sum::<usize>()
+    });
+    channels.sum()
+}
+
+/// The end of a part whose last channel is this one.
+fn end_mark(last: &ChannelInterest) -> InterestBound {
+    let client = last.present.last().map(|info| info.client);
+    InterestBound { channel: last.channel.clone(), client }
+}
+
+/// The fingerprint of channels and of the clients present in them. Both must be sorted.
+pub fn interest_digest<'a>(channels: impl Iterator<Item = (&'a Channel, Vec<ClientId>)>) -> u64 {
+    let mut hash = Xxh3::new();
+    for (channel, present) in channels {
+        hash.update(channel.as_str().as_bytes());
+        hash.update(&[0]);
+        for client in present {
+            hash.update(&client.0.to_le_bytes());
+        }
+    }
+    hash.digest()
+}
+
+/// The fingerprint of the ends of streams. The channels must be sorted.
+pub fn positions_digest<'a>(positions: impl Iterator<Item = (&'a Channel, Position)>) -> u64 {
+    let mut hash = Xxh3::new();
+    for (channel, position) in positions {
+        hash.update(channel.as_str().as_bytes());
+        hash_position(&mut hash, position);
+    }
+    hash.digest()
+}
+
+#[cfg(test)]
+mod tests;

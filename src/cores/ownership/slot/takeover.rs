@@ -1,0 +1,85 @@
+//! A slot that was just won. The owner begins with what this node holds and with the interest that gateways have told,
+//! and appends loose publications anew. Nodes that were missing may still tell their interest later.
+use super::log::Log;
+use super::node_state::SlotContext;
+use super::owned::OwnedSlot;
+use super::requests::PublicationOrigin;
+use super::state::GatewayInterest;
+use super::subscribers::Subscribers;
+use crate::mutant::{Rule, without};
+use crate::protocol::ids::Incarnation;
+use crate::protocol::peer::ChannelInterest;
+
+impl OwnedSlot<'_> {
+    /// Begins to own the slot. `interest`: what gateways have told that they want.
+    pub(crate) fn start_ownership(
+        &mut self,
+        interest: Vec<GatewayInterest>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        if let Some(data) = self.data_mut() {
+            interest.iter().for_each(|(_, channels)| data.commit_delivered(channels));
+        }
+        if self.data().is_some_and(|data| !data.is_empty()) {
+            self.open_log(false, cx.now, cx.node);
+            self.relog_uncommitted(cx);
+            self.reappend_detached(cx);
+            self.log_mut().into_iter().for_each(Log::mark_inherited);
+            self.schedule_events(cx.node);
+        }
+        let mut subscribers = Subscribers::default();
+        for (gateway, channels) in interest {
+            self.catch_up(gateway, &channels, cx);
+            if !without(Rule::InterestInClaims) {
+                channels.into_iter().for_each(|it| add_interest(&mut subscribers, gateway, it));
+            }
+        }
+        if subscribers != Subscribers::default() {
+            *self.state.subscribers_mut(self.id, cx.node) = subscribers;
+        }
+        self.presence().sync_all(cx);
+    }
+
+    /// Takes the interest of a gateway that answers only now that the slot is won.
+    pub(crate) fn add_late_interest(
+        &mut self,
+        gateway: Incarnation,
+        channels: Vec<ChannelInterest>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        self.data_mut().into_iter().for_each(|data| data.commit_delivered(&channels));
+        self.catch_up(gateway, &channels, cx);
+        let subscribers = self.state.subscribers_mut(self.id, cx.node);
+        channels.into_iter().for_each(|it| add_interest(subscribers, gateway, it));
+        self.presence().sync_all(cx);
+    }
+
+    /// Appends loose publications anew. Each keeps its idempotency key, which followers wouldn't know
+    /// otherwise.
+    pub(super) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
+        let data = self.data_mut().filter(|data| data.detached_count() > 0);
+        let Some(detached) = data.map(|data| data.take_detached(cx.now)) else { return };
+        cx.node.journal.mark_for_rewrite(self.id);
+        for (channel, options, entry) in detached {
+            if entry.expires_at > cx.now {
+                cx.node.counters.publications_reappended += 1;
+                let message = entry.publication.message;
+                let key = self
+                    .data()
+                    .and_then(|data| data.idempotency_keys().find(entry.operation).cloned());
+                let origin = PublicationOrigin { operation: entry.operation, key, is_new: false };
+                self.append(&channel, options, origin, message, cx);
+            }
+        }
+    }
+}
+
+/// Adds to an audience what a gateway has told in its answer to a claim. Nobody is told that these clients
+/// came, because they were there before.
+fn add_interest(subscribers: &mut Subscribers, gateway: Incarnation, interest: ChannelInterest) {
+    let ChannelInterest { channel, options, present, .. } = interest;
+    subscribers.subscribe(gateway, &channel, options.join_leave, None);
+    for info in present {
+        subscribers.subscribe(gateway, &channel, options.join_leave, Some(info));
+    }
+}

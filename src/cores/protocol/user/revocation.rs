@@ -1,0 +1,99 @@
+//! Tokens that count no longer. A user's record keeps each revocation as an attribute whose key nobody else can
+//! use. Gateways refuse the tokens.
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::UserChange;
+
+/// Revocations of a user. Above it, the caller revokes all tokens of the user, which takes one.
+pub const REVOCATIONS_MAX: usize = 64;
+/// Bytes of a token's id: as many as a gateway accepts.
+pub const TOKEN_ID_BYTES_MAX: usize = 255;
+
+/// Keys of revocations begin with this character.
+const RESERVED: char = '\0';
+const ISSUED_BEFORE_KEY: &str = "\0made before";
+
+/// The tokens of a user that a revocation concerns.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TokenRevocation {
+    /// The token with this `jti`.
+    Token(Arc<str>),
+    /// All tokens made before this second of the Unix epoch, and all that don't say when they were made.
+    #[serde(rename = "MadeBefore")]
+    IssuedBefore(u64),
+}
+
+/// The value of the attribute.
+#[derive(Serialize, Deserialize)]
+struct RevocationAttribute {
+    ttl_ms: u64,
+    revoked: TokenRevocation,
+}
+
+impl TokenRevocation {
+    /// Whether it concerns the token with this id and this time of issue.
+    pub fn matches(&self, id: Option<&str>, issued_at: Option<u64>) -> bool {
+        match self {
+            Self::Token(revoked) => id == Some(&**revoked),
+            Self::IssuedBefore(time) => issued_at.is_none_or(|issued_at| issued_at < *time),
+        }
+    }
+
+    /// The change of the user's record that revokes these tokens for `ttl_ms`.
+    pub fn into_change(self, ttl_ms: u64) -> UserChange {
+        let key = match &self {
+            // An id can be longer than a key.
+            Self::Token(id) => format!("{RESERVED}{:032x}", xxh3_128(id.as_bytes())).into(),
+            Self::IssuedBefore(_) => ISSUED_BEFORE_KEY.into(),
+        };
+        let value =
+            serde_json::to_vec(&RevocationAttribute { ttl_ms, revoked: self }).unwrap_or_default();
+        UserChange::Set { key, value: value.into() }
+    }
+
+    /// The tokens that a change revokes, and for how many milliseconds; `None` if it revokes nothing.
+    pub fn from_change(change: &UserChange) -> Option<(Self, u64)> {
+        let UserChange::Set { key, value } = change else { return None };
+        if !is_reserved(key) {
+            return None;
+        }
+        let RevocationAttribute { ttl_ms, revoked } = serde_json::from_slice(value).ok()?;
+        Some((revoked, ttl_ms))
+    }
+}
+
+/// Whether a key is none of the attributes that clients and callers see.
+pub fn is_reserved(key: &str) -> bool {
+    key.starts_with(RESERVED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_is_stored_under_a_reserved_key() {
+        let long = "x".repeat(TOKEN_ID_BYTES_MAX).into();
+        for revoked in [TokenRevocation::Token(long), TokenRevocation::IssuedBefore(1_700_000_000)]
+        {
+            let change = revoked.clone().into_change(5_000);
+            assert_eq!(TokenRevocation::from_change(&change), Some((revoked, 5_000)));
+            assert!(change.check().is_err() && change.check_sizes().is_ok(), "{change:?}");
+        }
+        let attribute = UserChange::Set { key: "token id-1".into(), value: "{}".into() };
+        assert_eq!(TokenRevocation::from_change(&attribute), None);
+    }
+
+    #[test]
+    fn tokens_are_matched_by_id_or_time_of_issue() {
+        let (by_id, by_time) =
+            (TokenRevocation::Token("a".into()), TokenRevocation::IssuedBefore(100));
+        assert!(by_id.matches(Some("a"), Some(500)) && !by_id.matches(Some("b"), Some(5)));
+        assert!(!by_id.matches(None, None));
+        assert!(by_time.matches(Some("b"), Some(99)) && !by_time.matches(Some("b"), Some(100)));
+        assert!(by_time.matches(None, None), "nothing shows that it is newer");
+    }
+}

@@ -1,0 +1,81 @@
+//! The folder of a node that starts only to see whether it would. It reads what the folder holds, and leaves everything as
+//! it is: the folder may belong to another user, or to a node that runs.
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{Access, access};
+
+use super::secret_fingerprints::SecretFingerprints;
+use super::storage::{BoxedLogFiles, DiskFuture, DiskJob, FsStorage, Storage};
+use super::{DataDir, DataDirError, LogFiles};
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub struct DryRunStorage;
+
+impl Storage for DryRunStorage {
+    fn open(&self, dir: &Path) -> Result<BoxedLogFiles, DataDirError> {
+        let io_error = |cause| DataDirError::Io { path: dir.to_owned(), cause };
+        let absolute = std::path::absolute(dir).map_err(io_error)?;
+        // A node makes the folders that are missing.
+        let nearest = absolute.ancestors().find(|path| path.exists()).unwrap_or(&absolute);
+        if !nearest.is_dir() {
+            return Err(io_error(io::ErrorKind::NotADirectory.into()));
+        }
+        let data_dir = DataDir::read_only(dir);
+        let writable = access(nearest, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
+        match writable.and_then(|()| data_dir.check_lock()) {
+            Err(cause) if !data_dir.is_usable_read_only(&cause) => Err(io_error(cause)),
+            _ => Ok(Box::new(DryRunFiles((nearest == absolute).then_some(data_dir)))),
+        }
+    }
+
+    fn check_and_mark(
+        &self,
+        dir: &Path,
+        fingerprints: &SecretFingerprints,
+    ) -> Result<(), DataDirError> {
+        fingerprints.check(dir)
+    }
+
+    fn run(&self, job: DiskJob) -> DiskFuture {
+        FsStorage.run(job)
+    }
+}
+
+/// The files of a folder, if there is one. Whatever is written goes nowhere.
+struct DryRunFiles(Option<DataDir>);
+
+impl LogFiles for DryRunFiles {
+    fn list(&self) -> io::Result<Vec<u64>> {
+        self.0.as_ref().map_or(Ok(vec![]), LogFiles::list)
+    }
+
+    fn read(&self, number: u64) -> io::Result<Vec<u8>> {
+        self.0.as_ref().map_or(Err(io::ErrorKind::NotFound.into()), |dir| dir.read(number))
+    }
+
+    fn create(&mut self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn append(&mut self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn truncate(&mut self, _: u64, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_file(&mut self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn delete(&mut self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+}

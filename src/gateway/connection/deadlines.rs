@@ -1,0 +1,109 @@
+//! The times at which something is due for a connection: pings, timeouts, expiry, and further attempts.
+use super::{Connection, ConnectionKey};
+use crate::gateway::rules::Rules;
+use crate::gateway::timer_wheel::{TICKS_PER_SECOND, TimerWheel, ticks};
+
+/// Pause between two attempts at server-side subscriptions that weren't ready.
+const RETRY_TICKS: u64 = TICKS_PER_SECOND;
+
+/// Ticks at which something is due; 0 = not at all.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::gateway) struct Deadlines {
+    /// The tick of the wheel's entry that counts.
+    pub(in crate::gateway) armed: u64,
+    /// Close as stale, or drop if closing.
+    pub(in crate::gateway) close: u64,
+    /// Answer the connect command with the subscriptions that are ready.
+    pub(in crate::gateway) connect: u64,
+    pub(in crate::gateway) ping: u64,
+    pub(in crate::gateway) pong: u64,
+    pub(in crate::gateway) retry: u64,
+    /// Let a client go on that is held back.
+    pub(in crate::gateway) resume: u64,
+}
+
+impl Deadlines {
+    /// The first tick at which something is due.
+    fn earliest(&self) -> Option<u64> {
+        let all = [self.close, self.connect, self.ping, self.pong, self.retry, self.resume];
+        all.into_iter().filter(|&tick| tick != 0).min()
+    }
+}
+
+impl<S> Connection<S> {
+    /// Sets the wheel to the time when something is next due. An earlier entry for the connection is then
+    /// stale.
+    pub(in crate::gateway) fn arm_timer(
+        &mut self,
+        wheel: &mut TimerWheel<ConnectionKey>,
+        rules: &Rules,
+    ) {
+        let (unix_secs, now) = (rules.unix_ms() / 1000, wheel.now());
+        let tick_after =
+            |tick_after: u64| now.saturating_add(tick_after.saturating_mul(TICKS_PER_SECOND));
+        let (mut expiry, mut renewal) = (None, None);
+        if !self.closing {
+            let expires_at = self.expiries(rules).into_iter().flatten().min();
+            expiry = expires_at.map(|at| tick_after(at.saturating_sub(unix_secs)));
+            let next = self.session.next_renewal(rules);
+            renewal = next.map(|at| tick_after(at.saturating_sub(unix_secs).max(1)));
+        }
+        let deadlines = self.deadlines.earliest().into_iter().chain(expiry).chain(renewal);
+        let Some(next) = deadlines.min() else { return };
+        let tick = wheel.clamp_to_horizon(next);
+        if self.deadlines.armed != tick {
+            self.deadlines.armed = tick;
+            wheel.insert(tick, self.key);
+        }
+    }
+
+    /// When the connection and the first of its subscriptions end, in seconds of the Unix epoch.
+    pub(in crate::gateway) fn expiries(&self, rules: &Rules) -> [Option<u64>; 2] {
+        let subscriptions = self.session.subscriptions.expiries(rules);
+        [self.session.auth.closes_at(rules), subscriptions.map(|(_, expires_at)| expires_at).min()]
+    }
+
+    /// Lets the client go on with the next tick, unless something lets it go on before.
+    pub(in crate::gateway) fn schedule_resume(
+        &mut self,
+        wheel: &mut TimerWheel<ConnectionKey>,
+        rules: &Rules,
+    ) {
+        if !self.closing && self.deadlines.resume == 0 {
+            self.deadlines.resume = wheel.now() + 1;
+            self.arm_timer(wheel, rules);
+        }
+    }
+
+    /// Sets the time at which the session asks again for subscriptions that weren't ready.
+    pub(in crate::gateway) fn schedule_retry(&mut self, now: u64) {
+        if !self.closing {
+            let needs_retry =
+                self.session.is_connected() && self.session.subscriptions.needs_retry();
+            self.deadlines.retry = if needs_retry { now + RETRY_TICKS } else { 0 };
+        }
+    }
+
+    /// Gives a client that has just been sent everything as much time for its pong as any other.
+    pub(in crate::gateway) fn extend_pong_deadline(
+        &mut self,
+        wheel: &mut TimerWheel<ConnectionKey>,
+        rules: &Rules,
+    ) {
+        if !self.closing && self.deadlines.pong != 0 {
+            self.deadlines.pong = wheel.now() + ticks(rules.timeouts.pong_timeout);
+            self.arm_timer(wheel, rules);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_earliest_deadline_ignores_unset_ones() {
+        assert_eq!(Deadlines::default().earliest(), None);
+        assert_eq!(Deadlines { close: 9, ping: 4, ..Deadlines::default() }.earliest(), Some(4));
+    }
+}

@@ -1,0 +1,61 @@
+//! Moves clients to other nodes: the node says how many are to go, and the shards close them a few a second,
+//! with a code after which SDKs connect again.
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// A shard moves one in so many of its clients a second, and at least one.
+const MOVE_RATE_DIVISOR: usize = 100;
+
+/// How many clients are still to be moved. All shards of a gateway share this.
+#[derive(Debug)]
+pub struct Rebalancer {
+    enabled: AtomicBool,
+    pending: AtomicU64,
+}
+
+impl Rebalancer {
+    pub(super) fn new(enabled: bool) -> Self {
+        Self { enabled: enabled.into(), pending: AtomicU64::new(0) }
+    }
+
+    /// Whether clients may be moved at all.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_enabled(&self, enabled: bool) {
+        self.enabled.store(enabled, Ordering::Relaxed);
+    }
+
+    /// Sets how many clients are to go, in place of the number before.
+    pub fn set_pending(&self, clients: u64) {
+        self.pending.store(clients, Ordering::Relaxed);
+    }
+
+    /// Takes as many of the wanted moves as a shard with so many clients may make in a second.
+    pub(super) fn take(&self, clients: usize) -> usize {
+        if clients == 0 || !self.is_enabled() {
+            return 0;
+        }
+        let batch_max = clients.div_ceil(MOVE_RATE_DIVISOR) as u64;
+        let decrement = |pending: u64| (pending > 0).then(|| pending.saturating_sub(batch_max));
+        let before = self.pending.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement);
+        before.map_or(0, |before| before.min(batch_max) as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_take_the_pending_moves_at_one_percent_of_their_clients_per_second() {
+        let rebalancer = Rebalancer::new(true);
+        assert_eq!(rebalancer.take(1_000), 0, "none is wanted");
+        rebalancer.set_pending(12);
+        assert_eq!([rebalancer.take(1_000), rebalancer.take(0), rebalancer.take(5)], [10, 0, 1]);
+        assert_eq!([rebalancer.take(1_000), rebalancer.take(1_000)], [1, 0]);
+        rebalancer.set_pending(5);
+        rebalancer.set_enabled(false);
+        assert_eq!(rebalancer.take(1_000), 0);
+    }
+}

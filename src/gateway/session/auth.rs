@@ -1,0 +1,267 @@
+//! The proof by which a client is connected: its token, or the word of a backend. Checks all tokens that the client
+//! sends.
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::protocol::channel::Channel;
+use crate::protocol::client::command::ConnectRequest;
+use crate::protocol::codes::{DisconnectCode, ErrorCode};
+use crate::protocol::message::ClientInfo;
+use crate::protocol::user::TokenRevocation;
+
+use super::{CommandRefusal, Context, RefusalCode};
+use crate::gateway::refusals::Cause;
+use crate::gateway::rules::Rules;
+use crate::gateway::token::{
+    ConnectClaims, Credentials, Grant, Lifetime, SubscriptionClaims, TOKENS_PER_SECOND, TokenError,
+    TokenRateLimiter, unverified_user,
+};
+
+/// The reason for which a connection with a revoked token is closed.
+pub(super) const REVOKED: &str = "it was revoked";
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(in crate::gateway) struct AuthState {
+    /// Bounds the tokens that the client sends.
+    rate_limiter: TokenRateLimiter,
+    /// The token with which the client connected or refreshed last.
+    pub(super) credentials: Credentials,
+    pub(super) lifetime: Lifetime,
+    cold: Option<Box<ColdState>>,
+}
+
+/// The facts that few connections have.
+#[derive(Debug, Default)]
+struct ColdState {
+    /// The user id in the query of the handshake; used in development only.
+    query_user: Option<Box<str>>,
+    /// Tokens of the user that don't count any more, as far as the connection has heard.
+    revoked: Box<[TokenRevocation]>,
+}
+
+#[derive(Deserialize)]
+struct DevData {
+    #[serde(default)]
+    user: String,
+}
+
+impl AuthState {
+    pub(super) fn new(query_user: Option<Box<str>>) -> Self {
+        let cold = query_user
+            .is_some()
+            .then(|| Box::new(ColdState { query_user, ..ColdState::default() }));
+        Self { cold, ..Self::default() }
+    }
+
+    /// The claims of a client that connects without the word of a backend.
+    pub(super) fn authenticate(
+        &mut self,
+        request: &ConnectRequest<'_>,
+        ctx: Context<'_>,
+    ) -> Result<ConnectClaims, CommandRefusal> {
+        Ok(if !request.token.is_empty() {
+            self.check_token_rate(ctx)?;
+            ctx.verify(&request.token).map_err(|error| {
+                // SDKs get a new token and connect again.
+                let refusal =
+                    token_refusal(&error, ErrorCode::TokenExpired, DisconnectCode::InvalidToken);
+                CommandRefusal { token_user: unverified_user(&request.token), ..refusal }
+            })?
+        } else if ctx.rules.channels.dev {
+            let data = request.data.and_then(|data| serde_json::from_str(data.get()).ok());
+            let data_user = data.map(|data: DevData| data.user);
+            let query_user = self.cold.as_ref().and_then(|cold| cold.query_user.as_deref());
+            let user = query_user.map(str::to_owned).or(data_user);
+            // Without a token, the connection itself is what an operator can revoke.
+            let credentials =
+                Credentials { issued_at: Some(ctx.unix_seconds()), ..Credentials::default() };
+            ConnectClaims {
+                user: user.unwrap_or_default(),
+                credentials,
+                ..ConnectClaims::default()
+            }
+        } else if ctx.rules.permissions.anonymous {
+            ConnectClaims::default()
+        } else {
+            // SDKs take this code as final: without credentials, trying again changes nothing.
+            let reason = "none was sent, and client.allow_anonymous isn't set";
+            return Err(CommandRefusal::with_cause(
+                DisconnectCode::InvalidToken,
+                reason,
+                Cause::NoToken,
+            ));
+        })
+    }
+
+    /// Takes the next token of a connected client. Returns its claims except the credentials.
+    pub(super) fn refresh(
+        &mut self,
+        token: &str,
+        user: &str,
+        ctx: Context<'_>,
+    ) -> Result<ConnectClaims, CommandRefusal> {
+        self.check_token_rate(ctx)?;
+        let claims = ctx.verify(token);
+        if matches!(claims, Err(TokenError::Unreachable)) {
+            self.lifetime.extend_for_outage(ctx.rules.timeouts.expiry_grace, ctx.unix_seconds());
+        }
+        // Another error reply would end SDKs for good. After `Expired`, they connect again with the new token.
+        let claims = claims.map_err(|error| {
+            token_refusal(&error, DisconnectCode::Expired, DisconnectCode::InvalidToken)
+        })?;
+        if claims.user != user {
+            let reason = "the new token is another user's: connect again with it";
+            return Err(CommandRefusal::with_cause(
+                DisconnectCode::Expired,
+                reason,
+                Cause::TokenClaim,
+            ));
+        }
+        if self.is_revoked(&claims.credentials) {
+            return Err(CommandRefusal::with_cause(
+                DisconnectCode::InvalidToken,
+                REVOKED,
+                Cause::TokenRevoked,
+            ));
+        }
+        let mut claims = claims.tracked(&ctx.rules.memory);
+        self.lifetime = claims.lifetime;
+        let credentials = std::mem::take(&mut claims.credentials);
+        // A token without `meta` leaves it as it is.
+        let meta = credentials.meta.or(self.credentials.meta.take());
+        self.credentials = Credentials { meta, ..credentials };
+        Ok(claims)
+    }
+
+    /// Checks a subscription token and returns its grant; `None` without a token. `current_lifetime`: how long the client's present
+    /// subscription to the channel goes on.
+    pub(super) fn verify_subscription_token(
+        &mut self,
+        channel: &Channel,
+        token: &str,
+        current_lifetime: Option<&mut Lifetime>,
+        client: &ClientInfo,
+        ctx: Context<'_>,
+    ) -> Result<Option<Grant>, CommandRefusal> {
+        if token.is_empty() {
+            return Ok(None);
+        }
+        self.check_token_rate(ctx)?;
+        let claims = ctx.verify_subscription(token);
+        if let (Err(TokenError::Unreachable), Some(current_lifetime)) = (&claims, current_lifetime)
+        {
+            current_lifetime.extend_for_outage(
+                ctx.rules.timeouts.subscription_expiry_grace,
+                ctx.unix_seconds(),
+            );
+        }
+        // SDKs get a new token and try again.
+        let claims = claims.map_err(|error| {
+            token_refusal(&error, ErrorCode::TokenExpired, ErrorCode::PermissionDenied)
+        })?;
+        let problem = if claims.channel != channel.as_str() {
+            format!("the token is for the channel {:?}", claims.channel)
+        } else if claims.user != *client.user {
+            "the token is another user's: its sub must be the user who is connected".to_owned()
+        } else if claims.client.is_some_and(|id| id.parse() != Ok(client.client)) {
+            "the token is for another connection".to_owned()
+        } else if claims.grant.credentials.as_deref().is_some_and(|token| self.is_revoked(token)) {
+            // The user may still be allowed to have another one.
+            return Err(CommandRefusal::with_cause(
+                ErrorCode::TokenExpired,
+                REVOKED,
+                Cause::TokenRevoked,
+            ));
+        } else {
+            ctx.check_memory(claims.grant.bytes())?;
+            return Ok(Some(claims.grant.tracked(&ctx.rules.memory)));
+        };
+        // SDKs keep a token, and send it again when the client has another id, or another user.
+        Err(CommandRefusal::with_cause(ErrorCode::TokenExpired, problem, Cause::TokenClaim))
+    }
+
+    /// Counts a token before it is verified.
+    fn check_token_rate(&mut self, ctx: Context<'_>) -> Result<(), CommandRefusal> {
+        if self.rate_limiter.try_acquire(ctx.unix_ms, ctx.rules.bounds.tokens_burst()) {
+            return Ok(());
+        }
+        let reason = format!("the client sends more than {TOKENS_PER_SECOND} tokens a second");
+        Err(CommandRefusal::new(ErrorCode::TooManyRequests, reason))
+    }
+
+    /// Notes which tokens of the user are revoked. Returns whether the client is connected by one of them.
+    pub(super) fn apply_revocations(&mut self, revoked: &[TokenRevocation]) -> bool {
+        if self.revoked() != revoked {
+            self.cold.get_or_insert_default().revoked = revoked.into();
+        }
+        self.is_revoked(&self.credentials)
+    }
+
+    /// Whether a token of the user doesn't count any more.
+    pub(super) fn is_revoked(&self, token: &Credentials) -> bool {
+        self.revoked().iter().any(|it| it.matches(token.id.as_deref(), token.issued_at))
+    }
+
+    fn revoked(&self) -> &[TokenRevocation] {
+        self.cold.as_ref().map_or(&[], |cold| &cold.revoked)
+    }
+
+    /// Seconds until the client must send a new token; `None` if it needn't.
+    pub(super) fn ttl(&self, ctx: Context<'_>) -> Option<u64> {
+        self.lifetime.ttl(ctx.rules.hooks.refresh().is_some(), ctx.unix_seconds())
+    }
+
+    /// When the connection ends, in seconds of the Unix epoch.
+    pub(in crate::gateway) fn closes_at(&self, rules: &Rules) -> Option<u64> {
+        self.lifetime.closes_at(rules.hooks.refresh().is_some(), rules.timeouts.expiry_grace)
+    }
+}
+
+impl Context<'_> {
+    /// The claims of a connect token that still opens something.
+    fn verify(self, token: &str) -> Result<ConnectClaims, TokenError> {
+        let claims = self.rules.tokens.verify(token, self.unix_seconds())?;
+        self.check_expiry(claims.lifetime.expires_at, self.rules.timeouts.expiry_grace)?;
+        claims.warning.iter().for_each(|reason| self.rules.refusals.log_unused_claim(reason));
+        Ok(claims)
+    }
+
+    /// The claims of a subscription token that still opens something.
+    fn verify_subscription(self, token: &str) -> Result<SubscriptionClaims, TokenError> {
+        let claims = self.rules.tokens.verify_subscription(token, self.unix_seconds())?;
+        self.check_expiry(
+            claims.grant.lifetime.expires_at,
+            self.rules.timeouts.subscription_expiry_grace,
+        )?;
+        Ok(claims)
+    }
+
+    /// Refuses a token if what it opens would end at once.
+    fn check_expiry(
+        self,
+        expires_at: Option<u64>,
+        grace_period: Duration,
+    ) -> Result<(), TokenError> {
+        match expires_at.and_then(|expires_at| self.unix_seconds().checked_sub(expires_at)) {
+            Some(ago) if ago >= grace_period.as_secs() => Err(TokenError::Expired(ago)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The refusal of a token. `retryable`: the code if another token may be accepted; `fatal`: if none will be.
+fn token_refusal(
+    error: &TokenError,
+    retryable: impl Into<RefusalCode>,
+    fatal: impl Into<RefusalCode>,
+) -> CommandRefusal {
+    let code = match error {
+        // SDKs send the same token again. This error doesn't end a connection that is open.
+        _ if error.is_temporary() => ErrorCode::Internal.into(),
+        _ if error.is_retryable_with_new_token() => retryable.into(),
+        _ => fatal.into(),
+    };
+    CommandRefusal::with_cause(code, error.to_string(), error.cause())
+}

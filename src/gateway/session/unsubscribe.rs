@@ -1,0 +1,166 @@
+//! The ends of subscriptions: by the client, by the server, or with a token.
+use crate::delivery::event::Recover;
+use crate::protocol::channel::Channel;
+use crate::protocol::client::command::ChannelRequest;
+use crate::protocol::client::{ClientReply, Push};
+use crate::protocol::codes::{ErrorCode, UnsubscribeCode};
+
+use super::{
+    ClientSubscription, CommandRefusal, Context, Effects, HookState, LastPublication, Phase,
+    Session, SubscriptionKind, SubscriptionState, parse_channel,
+};
+
+impl Session {
+    pub(super) fn unsubscribe(
+        &mut self,
+        id: u32,
+        request: &ChannelRequest<'_>,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), CommandRefusal> {
+        let channel = parse_channel(&request.channel)?;
+        match self.subscriptions.all.get_mut(&channel) {
+            // The subscription to the inbox shows that the user is connected.
+            Some(_) if channel.inbox_user().is_some() => {
+                let reason = "no client can leave its user's inbox";
+                return Err(CommandRefusal::new(ErrorCode::PermissionDenied, reason));
+            }
+            // The server-side subscription stays. The client means one of its own, which was refused.
+            Some(ClientSubscription { kind: SubscriptionKind::ServerSide, .. }) | None => {}
+            Some(ClientSubscription { state, .. }) => match state {
+                SubscriptionState::Cancelled { .. } => {}
+                SubscriptionState::Pending { attempt, params } => {
+                    *state =
+                        SubscriptionState::Cancelled { attempt: *attempt, params: params.clone() };
+                }
+                _ => self.remove_client_side(&channel, ctx, effects),
+            },
+        }
+        effects.reply(id, &ClientReply::Unsubscribe);
+        Ok(())
+    }
+
+    /// Ends the subscriptions whose tokens have ended. SDKs get new ones and subscribe again.
+    pub(in crate::gateway) fn unsubscribe_expired(
+        &mut self,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let now = ctx.unix_seconds();
+        let expired =
+            self.subscriptions.expiries(ctx.rules).filter(|(_, expires_at)| *expires_at <= now);
+        for channel in expired.map(|(channel, _)| channel.clone()).collect::<Vec<_>>() {
+            match self.subscriptions.all.get_mut(&channel) {
+                // The user's record names the channel, too, and has no end.
+                Some(ClientSubscription {
+                    kind: SubscriptionKind::ServerSide,
+                    grant: Some(grant),
+                    ..
+                }) if self.assignments.is_in_record(&channel) => {
+                    grant.lifetime.expires_at = None;
+                }
+                _ => self.expire_subscription(&channel, ctx, effects),
+            }
+        }
+    }
+
+    /// Ends a subscription because its token has ended.
+    pub(super) fn expire_subscription(
+        &mut self,
+        channel: &Channel,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(subscription) = self.subscriptions.all.get(channel) else { return };
+        if subscription.kind == SubscriptionKind::ServerSide {
+            // The server API has begun it for a while.
+            return self.force_unsubscribe(channel, ctx, effects);
+        }
+        if subscription.state != SubscriptionState::AwaitingResubscribe {
+            let reason = UnsubscribeCode::Expired;
+            effects.push(&Push::Unsubscribe { channel: channel.as_str(), reason });
+        }
+        self.remove_client_side(channel, ctx, effects);
+    }
+
+    /// Ends the client's own subscription. That of the server, for which it counted, too, begins again.
+    fn remove_client_side(&mut self, channel: &Channel, ctx: Context<'_>, effects: &mut Effects) {
+        self.subscriptions.remove(channel, self.info.client, ctx, effects);
+        if let Some(grant) = self.assignments.grant(channel) {
+            self.start_server_side(channel, grant, Recover::No, LastPublication::No, ctx, effects);
+        }
+    }
+
+    /// Ends a subscription, whoever began it. The client's SDK doesn't subscribe again by itself.
+    pub(super) fn force_unsubscribe(
+        &mut self,
+        channel: &Channel,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        self.remove_and_notify(channel, ctx, effects);
+        self.finish_connect_if_ready(ctx, effects);
+    }
+
+    /// Ends server-side subscriptions. The client's own stay.
+    pub(super) fn remove_server_side(
+        &mut self,
+        channels: Vec<Channel>,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        for channel in channels {
+            if self
+                .subscriptions
+                .all
+                .get(&channel)
+                .is_some_and(|it| it.kind == SubscriptionKind::ServerSide)
+            {
+                self.remove_and_notify(&channel, ctx, effects);
+            }
+        }
+    }
+
+    /// Ends a subscription because the server wants it, whoever began it. Tells the client so, or leaves the
+    /// channel out of a connect reply that isn't sent yet.
+    fn remove_and_notify(&mut self, channel: &Channel, ctx: Context<'_>, effects: &mut Effects) {
+        let removed = self.subscriptions.remove(channel, self.info.client, ctx, effects);
+        let Some(ClientSubscription { state, kind, .. }) = removed else { return };
+        if let Phase::Connecting(connecting) = &mut self.phase {
+            connecting.pending -= usize::from(matches!(state, SubscriptionState::Pending { .. }));
+            connecting.omit(channel);
+            return;
+        }
+        if let SubscriptionState::Pending { attempt, .. } = state
+            && kind != SubscriptionKind::ServerSide
+        {
+            self.subscriptions.abort_attempt(attempt);
+        }
+        let reason = UnsubscribeCode::Server;
+        effects.push(&Push::Unsubscribe { channel: channel.as_str(), reason });
+    }
+
+    /// Ends a subscription that failed. `will_retry`: the client's SDK will try once more by itself.
+    pub(super) fn fail_subscription(
+        &mut self,
+        channel: &Channel,
+        will_retry: bool,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        effects.subscribed.retain(|new_subscription| new_subscription.channel != *channel);
+        match self.subscriptions.all.get_mut(channel) {
+            Some(subscription) if will_retry => {
+                subscription.state = SubscriptionState::AwaitingResubscribe;
+                effects.detach(channel.clone(), self.info.client, ctx);
+            }
+            _ => self.remove_client_side(channel, ctx, effects),
+        }
+    }
+
+    /// Ends the session and tells the owners.
+    pub(in crate::gateway) fn close(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+        self.hooks = HookState::default();
+        self.subscriptions.remove_all(self.info.client, ctx, effects);
+    }
+}

@@ -1,0 +1,72 @@
+//! Commands that reach a connection by post, because its client receives by a feed.
+use std::collections::HashMap;
+
+use rand::random;
+
+use super::Shard;
+use crate::delivery::event::ShardId;
+use crate::gateway::connection::ConnectionKey;
+use crate::gateway::emulation::{AckCallback, EmulationAddress, ForwardedCommands};
+use crate::gateway::refusals::Cause;
+use crate::gateway::socket::Socket;
+use crate::gateway::streaming::BODY_BYTES_MAX;
+use crate::protocol::codes::DisconnectCode;
+use crate::protocol::ids::{ClientId, Incarnation, NodeName};
+
+/// The connections that get post.
+#[derive(Debug)]
+pub(super) struct ForwardingTable {
+    shard: ShardId,
+    incarnation: Incarnation,
+    /// Each with its secret.
+    pub(super) keys: HashMap<ClientId, (ConnectionKey, ClientId)>,
+}
+
+impl ForwardingTable {
+    pub(super) fn new(shard: ShardId, incarnation: Incarnation) -> Self {
+        Self { shard, incarnation, keys: HashMap::new() }
+    }
+
+    /// Gives a connection an address for post. `name` is that of this node.
+    pub(super) fn add(
+        &mut self,
+        key: ConnectionKey,
+        client: ClientId,
+        name: &NodeName,
+    ) -> EmulationAddress {
+        // The last bits name the shard, so that the gateway needn't ask all of them.
+        let session = ClientId(random::<u128>() << 16 | u128::from(self.shard.0));
+        self.keys.insert(client, (key, session));
+        EmulationAddress::new((name, self.incarnation), client, session)
+    }
+
+    /// The connection to which a letter goes.
+    fn lookup(&self, forwarded: &ForwardedCommands) -> Option<ConnectionKey> {
+        let (key, session) = self.keys.get(&forwarded.client)?;
+        (*session == forwarded.session).then_some(*key)
+    }
+}
+
+impl<S: Socket> Shard<S> {
+    /// Hands commands to their connection. One that is about to leave takes none, as over a socket.
+    pub(super) fn handle_forwarded(&mut self, forwarded: &ForwardedCommands, ack: AckCallback) {
+        let now = self.wheel.now();
+        let connection =
+            self.forwarding.lookup(forwarded).and_then(|key| self.connections.get_open(key));
+        let key = connection.filter(|it| it.accepts_commands(now)).map(|connection| connection.key);
+        let accepted = key.is_some_and(|key| match forwarded.commands.is_empty() {
+            false => {
+                let accepted = self.handle_commands(key, &forwarded.commands);
+                self.track_partial_message(key, 0, true);
+                accepted
+            }
+            true => {
+                let reason = format!("a request may have at most {BODY_BYTES_MAX} bytes");
+                self.refuse(key, DisconnectCode::MessageTooBig, Cause::Framing, &reason);
+                true
+            }
+        });
+        self.write_batch();
+        ack(accepted);
+    }
+}

@@ -1,0 +1,132 @@
+//! Publications on their way from the cores to the sockets of this shard's clients: measures how long each has taken
+//! since its publisher sent it, at any node. The message has the time at which a gateway took it, so nodes whose
+//! clocks differ show that difference, too.
+use std::collections::VecDeque;
+
+use super::large_channels::{LargeChannelQueue, SIZE_CLASSES};
+use crate::histogram::DurationHistogram;
+use crate::traces::OpenSpan;
+
+/// Most publications to the large channels of one size that are measured at the same time. Each also waits in the
+/// backlogs of its subscribers, which have a limit in bytes.
+const SAMPLES_MAX: usize = 1_024;
+
+/// One publication in so many is measured: to ask the clock for each would make all of them dearer.
+const SAMPLE_INTERVAL: u32 = 8;
+
+/// A publication that was handed to its subscribers.
+#[derive(Debug)]
+pub(super) struct LatencySample {
+    /// When a gateway or the API took it, in milliseconds of the Unix epoch.
+    pub(super) received_ms: u64,
+    /// Set if it is followed.
+    pub(super) span: Option<Box<OpenSpan>>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct LatencyTracker {
+    /// Publications whose subscribers are written to at the end of the batch.
+    batch: Vec<LatencySample>,
+    /// Those of large channels, by their sizes. The shard has written to all subscribers when it has written to so many
+    /// connections of that size.
+    large_channels: [VecDeque<(u64, LatencySample)>; SIZE_CLASSES],
+    /// The sizes of which there are any, a bit each.
+    non_empty_classes: u16,
+    /// Counts publications.
+    publications: u32,
+    /// The durations since this was last emptied.
+    pub(super) latencies: DurationHistogram,
+}
+
+impl LatencyTracker {
+    /// Notes a publication that was handed to its subscribers. `size_class` is that of its channel, if it is large.
+    pub(super) fn track(
+        &mut self,
+        sample: LatencySample,
+        size_class: Option<usize>,
+        large_channels: &LargeChannelQueue,
+    ) {
+        self.publications = self.publications.wrapping_add(1);
+        if self.publications % SAMPLE_INTERVAL != 1 && sample.span.is_none() {
+            return;
+        }
+        match size_class {
+            None => self.batch.push(sample),
+            Some(size_class) if self.large_channels[size_class].len() < SAMPLES_MAX => {
+                self.large_channels[size_class]
+                    .push_back((large_channels.enqueued(size_class), sample));
+                self.non_empty_classes |= 1 << size_class;
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// The shard has written to all connections that don't belong to crowds. `now` is in microseconds.
+    pub(super) fn batch_written(&mut self, now: impl FnOnce() -> u64) {
+        if !self.batch.is_empty() {
+            let now = now();
+            self.batch.drain(..).for_each(|sample| self.latencies.record(sample.finish(now)));
+        }
+    }
+
+    /// The shard has written to some connections of the crowds.
+    pub(super) fn large_channels_written(
+        &mut self,
+        large_channels: &LargeChannelQueue,
+        now: impl Fn() -> u64,
+    ) {
+        let mut size_classes = self.non_empty_classes;
+        while size_classes != 0 {
+            let size_class = size_classes.trailing_zeros() as usize;
+            size_classes &= size_classes - 1;
+            let written = large_channels.written(size_class);
+            while let Some((_, sample)) =
+                self.large_channels[size_class].pop_front_if(|(at, _)| *at <= written)
+            {
+                self.latencies.record(sample.finish(now()));
+            }
+            if self.large_channels[size_class].is_empty() {
+                self.non_empty_classes &= !(1 << size_class);
+            }
+        }
+    }
+}
+
+impl LatencySample {
+    /// All subscribers were written to. Returns the microseconds that it took; 0 if the publisher's clock is ahead.
+    fn finish(self, now: u64) -> u64 {
+        self.span.into_iter().for_each(|span| span.end(false));
+        now.saturating_sub(self.received_ms.saturating_mul(1_000))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::connection::ConnectionKey;
+
+    #[test]
+    fn latency_in_a_large_channel_is_measured_at_the_last_write() {
+        let (mut tracker, mut large_channels) =
+            (LatencyTracker::default(), LargeChannelQueue::default());
+        let enqueue = |large_channels: &mut LargeChannelQueue, subscribers: usize| {
+            (0..subscribers).for_each(|index| {
+                large_channels.push(0, ConnectionKey { index, generation: 0 }, &mut 0)
+            });
+        };
+        enqueue(&mut large_channels, 20);
+        tracker.track(LatencySample { received_ms: 1_000, span: None }, Some(0), &large_channels);
+        enqueue(&mut large_channels, 5);
+        tracker.publications = 0;
+        tracker.track(LatencySample { received_ms: 1_001, span: None }, None, &large_channels);
+        tracker.batch_written(|| 1_003_000);
+        assert_eq!(tracker.latencies.sum_us(), 2_000, "the one to a few");
+        for written in 1..=20 {
+            assert!(large_channels.pop().is_some());
+            tracker.large_channels_written(&large_channels, || 1_007_000);
+            let expected_us = if written < 20 { 2_000 } else { 9_000 };
+            assert_eq!(tracker.latencies.sum_us(), expected_us, "{written} of 20");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Feeds: HTTP answers without end, by which clients receive that can't use WebSocket. A feed begins with the
+//! client's connect command. Its further commands come in requests of their own; see [`super::post`].
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bytes::Bytes;
+
+use super::frontend::{
+    Frontend, RefusedRequest, UrlParameters, header_str, hijack_handle, preflight, request_address,
+};
+use super::origin::with_cors;
+use super::overload::is_event_source;
+use super::refusals::Cause;
+use super::shard::ClientSetup;
+use super::socket::Listener;
+use super::sse_cursor::SseCursor;
+use super::wire::{WireFormat, connect_command};
+use super::ws::MESSAGE_BYTES_MAX;
+use crate::protocol::client::Format;
+use crate::request_body::{self, BodyError};
+
+/// The paths of feeds: HTTP streaming, server-sent events, and these for clients that only receive.
+const PATHS: [(&str, WireFormat); 3] = [
+    ("/connection/http_stream", WireFormat::JsonStream),
+    ("/connection/sse", WireFormat::Sse),
+    (UNI_SSE_PATH, WireFormat::UniSse),
+];
+/// The path for the `EventSource` of a browser.
+pub(super) const UNI_SSE_PATH: &str = "/connection/uni_sse";
+/// The content type of server-sent events.
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
+/// The header in which an `EventSource` that comes back names the last event that it got.
+const LAST_EVENT_ID: &str = "last-event-id";
+/// The content type of Protobuf, as SDKs send it.
+const PROTOBUF: &str = "application/octet-stream";
+/// Longest body of a request. Commands that come by post are a text in JSON, where each quote and each backslash
+/// takes two bytes. The rest is for the address.
+pub(super) const BODY_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX + 1024;
+
+/// The routes for feeds.
+pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {
+    PATHS.into_iter().fold(Router::new(), |routes, (path, wire)| {
+        let open = get(open::<L>).post(open::<L>).options(preflight::<L, WireFormat>);
+        routes.route(path, open.with_state((frontend.clone(), wire)))
+    })
+}
+
+/// Answers a request for a feed.
+async fn open<L: Listener>(
+    State((frontend, wire)): State<(Arc<Frontend<L>>, WireFormat)>,
+    request: Request,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let wire = match wire {
+        WireFormat::JsonStream if is_protobuf(&head.headers) => WireFormat::ProtobufStream,
+        wire => wire,
+    };
+    if let Err(refused) = frontend.check_host_and_origin(&head.headers) {
+        return frontend.refuse(refused);
+    }
+    if head.method == Method::HEAD {
+        // It asks what there is, and wants none of it.
+        return with_cors(&head.headers, response_head(wire));
+    }
+    match accept(&frontend, wire, &head, body).await {
+        Ok(setup) => {
+            let response = with_cors(&head.headers, response_head(wire));
+            frontend
+                .hijack_and_dispatch(hijack_handle::<L>(&head.extensions), response, setup)
+                .await
+        }
+        Err(refused) => {
+            // An SDK that gets no stream tries another way.
+            let from_event_source = wire == WireFormat::UniSse && is_event_source(&head.headers);
+            with_cors(&head.headers, frontend.refuse_client(from_event_source, refused))
+        }
+    }
+}
+
+/// The client's connect command: the body of its request, or a parameter if it can't send a body.
+async fn read_connect_request<L: Listener>(
+    frontend: &Frontend<L>,
+    head: &Parts,
+    body: Body,
+) -> Result<Option<Bytes>, RefusedRequest> {
+    match head.method {
+        Method::POST => {
+            let tracker = frontend.rules.load().memory.incoming_tracker();
+            let read = request_body::read(body, BODY_BYTES_MAX, tracker).await;
+            Ok(Some(read.map_err(refuse_body)?).filter(|payload| !payload.is_empty()))
+        }
+        _ => Ok(UrlParameters::from_uri(&head.uri).cf_connect.map(Bytes::from)),
+    }
+}
+
+/// Whether the body of a request is Protobuf.
+pub(super) fn is_protobuf(headers: &HeaderMap) -> bool {
+    header_str(headers, header::CONTENT_TYPE) == PROTOBUF
+}
+
+/// Refuses a request whose body wasn't read to its end.
+pub(super) fn refuse_body(error: BodyError) -> RefusedRequest {
+    let (status, cause) = match error {
+        BodyError::Timeout => (StatusCode::REQUEST_TIMEOUT, Cause::Stale),
+        BodyError::Truncated => (StatusCode::BAD_REQUEST, Cause::Command),
+        BodyError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, Cause::Rate),
+        BodyError::NoMemory => (StatusCode::SERVICE_UNAVAILABLE, Cause::Memory),
+    };
+    RefusedRequest::new(status, cause, error.to_string())
+}
+
+pub(super) fn bad_request(message: impl Into<String>) -> RefusedRequest {
+    RefusedRequest::new(StatusCode::BAD_REQUEST, Cause::Command, message)
+}
+
+/// Lets a client in when its request is whole. Its address is counted first.
+async fn accept<L: Listener>(
+    frontend: &Frontend<L>,
+    wire: WireFormat,
+    head: &Parts,
+    body: Body,
+) -> Result<ClientSetup, RefusedRequest> {
+    let from = request_address(&head.extensions);
+    let quota = frontend.acquire_quota(from)?;
+    let payload = read_connect_request(frontend, head, body).await?;
+    let is_text = wire.format() == Format::Json;
+    let commands = match payload {
+        Some(payload) if is_text && std::str::from_utf8(&payload).is_err() => {
+            return Err(bad_request("the request isn't UTF-8"));
+        }
+        // Without a token, the client may still be let in as an anonymous one.
+        payload if wire.is_unidirectional() => {
+            connect_command(payload.as_deref().unwrap_or(b"{}")).map_err(bad_request)?
+        }
+        Some(commands) => commands,
+        None => {
+            return Err(bad_request(
+                "send the connect command as the body of a POST, or as cf_connect",
+            ));
+        }
+    };
+    let permit = frontend.acquire_permit()?;
+    let UrlParameters { user: query_user, last_event_id, .. } = UrlParameters::from_uri(&head.uri);
+    let rules = frontend.rules.load();
+    let headers = rules.hooks.capture_headers(&head.headers, from);
+    let sse_cursor = (wire == WireFormat::UniSse).then(|| {
+        // A browser that comes back repeats its address, and has got more since.
+        let id = head.headers.get(LAST_EVENT_ID).map(HeaderValue::as_bytes);
+        let id = id.or(last_event_id.as_deref().map(str::as_bytes));
+        Box::new(SseCursor::new(id, &rules.memory))
+    });
+    Ok(ClientSetup {
+        commands,
+        query_user,
+        headers,
+        sse_cursor,
+        ..ClientSetup::new(wire, permit, quota)
+    })
+}
+
+/// The head of a feed. The end of the connection ends it.
+fn response_head(wire: WireFormat) -> Response {
+    let content_type = match wire {
+        WireFormat::JsonStream => "application/x-ndjson",
+        WireFormat::ProtobufStream => PROTOBUF,
+        _ => EVENT_STREAM,
+    };
+    let headers = [
+        (header::CONTENT_TYPE.as_str(), content_type),
+        (header::CONNECTION.as_str(), "close"),
+        // Proxies that keep or pack parts of an answer would delay messages.
+        (header::CACHE_CONTROL.as_str(), "no-store, no-transform"),
+        ("x-accel-buffering", "no"),
+    ];
+    (headers, Body::empty()).into_response()
+}

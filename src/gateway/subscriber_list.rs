@@ -1,0 +1,53 @@
+//! Tells who is subscribed to a channel on this node, for people who look at it. It needs no presence, and nothing here
+//! runs unless somebody looks.
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
+
+use super::shard::ShardCommand;
+use super::socket::Transport;
+use crate::protocol::channel::Channel;
+use crate::protocol::ids::ClientId;
+
+/// Subscribers in an answer: enough for a person.
+pub const LISTED_SUBSCRIBERS_MAX: usize = 50;
+
+/// A client that is subscribed to a channel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubscriberInfo {
+    /// Its connection.
+    pub client: ClientId,
+    /// Its user; empty = anonymous.
+    pub user: Arc<str>,
+}
+
+/// Lists some subscribers of a channel.
+pub type SubscriberLister =
+    Arc<dyn Fn(Channel) -> BoxFuture<'static, Vec<SubscriberInfo>> + Send + Sync>;
+
+/// Asks these shards.
+pub(super) fn subscriber_lister<T: Transport>(
+    shards: Vec<mpsc::Sender<ShardCommand<T>>>,
+) -> SubscriberLister {
+    Arc::new(move |channel| Box::pin(list(shards.clone(), channel)))
+}
+
+async fn list<T: Transport>(
+    shards: Vec<mpsc::Sender<ShardCommand<T>>>,
+    channel: Channel,
+) -> Vec<SubscriberInfo> {
+    let mut subscribers = Vec::new();
+    for shard in shards {
+        let (tx, rx) = oneshot::channel();
+        // A shard that has ended, or is too busy to take an order, has none to tell.
+        if shard.try_send(ShardCommand::ListSubscribers(channel.clone(), tx)).is_ok() {
+            subscribers.extend(rx.await.unwrap_or_default());
+        }
+        if subscribers.len() >= LISTED_SUBSCRIBERS_MAX {
+            subscribers.truncate(LISTED_SUBSCRIBERS_MAX);
+            break;
+        }
+    }
+    subscribers
+}

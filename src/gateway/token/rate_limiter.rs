@@ -1,0 +1,39 @@
+//! How many tokens a node verifies for one client. Some signatures take a millisecond, in which the thread serves
+//! nobody else.
+
+/// Tokens that one client may send a second.
+pub const TOKENS_PER_SECOND: u64 = 20;
+const INTERVAL_MS: u64 = 1000 / TOKENS_PER_SECOND;
+
+/// The tokens that a client has sent lately.
+#[derive(Debug, Default)]
+pub(in crate::gateway) struct TokenRateLimiter {
+    /// When all of them would have come at that rate, in milliseconds of the Unix epoch.
+    theoretical_arrival_ms: u64,
+}
+
+impl TokenRateLimiter {
+    /// Counts one; false = there were too many. `burst`: how many may come at once.
+    pub(in crate::gateway) fn try_acquire(&mut self, now_ms: u64, burst: u64) -> bool {
+        let latest = now_ms + burst * INTERVAL_MS;
+        let next = self.theoretical_arrival_ms.max(now_ms) + INTERVAL_MS;
+        // After the clock was set back, the client doesn't wait for the old time.
+        self.theoretical_arrival_ms = next.min(latest);
+        next <= latest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_is_allowed_and_then_the_rate_applies() {
+        let mut limiter = TokenRateLimiter::default();
+        let mut acquired = |now| (0..).take_while(|_| limiter.try_acquire(now, 300)).count() as u64;
+        assert_eq!(acquired(1_000_000), 300);
+        assert_eq!(acquired(1_001_000), TOKENS_PER_SECOND);
+        assert_eq!(acquired(500_000), 0, "the clock was set back");
+        assert_eq!(acquired(501_000), TOKENS_PER_SECOND);
+    }
+}

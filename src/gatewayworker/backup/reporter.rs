@@ -1,0 +1,148 @@
+//! A node's own side: its keeper is told who its clients are.
+use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
+
+use super::{BackupReport, ClientBackup, Cluster};
+use crate::protocol::ids::Incarnation;
+
+/// About how many bytes of clients go into one letter.
+pub(super) const REPORT_BYTES: usize = 256 * 1024;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct BackupReporter {
+    backup_node: Option<Incarnation>,
+    /// Nodes that know this one's clients, and are the keeper no more.
+    former_backups: BTreeSet<Incarnation>,
+    changes: Changes,
+    /// Whether the keeper hasn't answered the last letter.
+    awaiting_response: bool,
+}
+
+impl BackupReporter {
+    /// Goes by which nodes there are. `clients` are those of this node, `local_node`.
+    pub fn set_cluster(
+        &mut self,
+        cluster: &Cluster,
+        local_node: Incarnation,
+        clients: impl Iterator<Item = u32>,
+    ) {
+        let backup_node = cluster.backup_node(local_node);
+        if backup_node != self.backup_node {
+            self.former_backups.extend(self.backup_node);
+            (self.backup_node, self.awaiting_response) = (backup_node, false);
+            match backup_node {
+                Some(_) => self.changes.start_full_sync(clients),
+                None => self.changes.clients.clear(),
+            }
+        }
+        self.former_backups
+            .retain(|node| cluster.nodes.contains_key(node) && Some(*node) != backup_node);
+    }
+
+    /// A client has come, has another session, or is gone. Returns whether the keeper must hear of it.
+    pub fn mark_dirty(&mut self, client: u32) -> bool {
+        self.backup_node.is_some() && self.changes.clients.insert(client)
+    }
+
+    /// The next letter, and to whom it goes; `None` if there is nothing to tell. `address`: where workers reach this
+    /// node.
+    pub fn next_report(
+        &mut self,
+        address: SocketAddrV4,
+        lookup: impl Fn(u32) -> Option<ClientBackup>,
+    ) -> Option<(Incarnation, BackupReport)> {
+        let backup_node = self.backup_node?;
+        if let Some(report) = self.changes.next_report(address, lookup) {
+            self.awaiting_response = true;
+            return Some((backup_node, report));
+        }
+        // These forget the clients only now, so that at each moment somebody knows them.
+        let former = *self.former_backups.first()?;
+        let (generation, removed, updated) = (self.changes.generation, Vec::new(), Vec::new());
+        Some((
+            former,
+            BackupReport {
+                node_address: address,
+                generation,
+                reset: true,
+                complete: false,
+                removed,
+                updated,
+            },
+        ))
+    }
+
+    /// Whether the keeper knows everything, or there is none.
+    pub fn is_synced(&self) -> bool {
+        let up_to_date =
+            !self.changes.reset && self.changes.clients.is_empty() && !self.awaiting_response;
+        up_to_date || self.backup_node.is_none()
+    }
+
+    /// Notes whether a node has taken its letter.
+    pub fn handle_response(
+        &mut self,
+        node: Incarnation,
+        accepted: bool,
+        clients: impl Iterator<Item = u32>,
+    ) {
+        self.awaiting_response &= self.backup_node != Some(node);
+        match accepted {
+            true if self.backup_node != Some(node) => _ = self.former_backups.remove(&node),
+            false if self.backup_node == Some(node) => self.changes.start_full_sync(clients),
+            _ => {}
+        }
+    }
+}
+
+/// The clients that the keeper hasn't heard of as they are now.
+#[derive(Debug, Default)]
+struct Changes {
+    /// How often it has begun.
+    generation: u64,
+    reset: bool,
+    clients: BTreeSet<u32>,
+}
+
+impl Changes {
+    /// There is a new keeper, or one that has missed something.
+    fn start_full_sync(&mut self, clients: impl Iterator<Item = u32>) {
+        *self = Self { generation: self.generation + 1, reset: true, clients: clients.collect() };
+    }
+
+    /// The next letter; `None` if the keeper knows everything.
+    fn next_report(
+        &mut self,
+        node: SocketAddrV4,
+        lookup: impl Fn(u32) -> Option<ClientBackup>,
+    ) -> Option<BackupReport> {
+        if !self.reset && self.clients.is_empty() {
+            return None;
+        }
+        let reset = std::mem::take(&mut self.reset);
+        let (mut removed, mut updated, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < REPORT_BYTES
+            && let Some(client) = self.clients.pop_first()
+        {
+            match lookup(client) {
+                Some(client_backup) => {
+                    bytes += size_of::<ClientBackup>() + client_backup.session.len();
+                    updated.push(client_backup);
+                }
+                None => {
+                    bytes += size_of::<u32>();
+                    removed.push(client);
+                }
+            }
+        }
+        Some(BackupReport {
+            node_address: node,
+            generation: self.generation,
+            reset,
+            complete: self.clients.is_empty(),
+            removed,
+            updated,
+        })
+    }
+}

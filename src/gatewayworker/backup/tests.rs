@@ -1,0 +1,223 @@
+//! Properties of the whole way: whatever happens to clients, and however letters are cut, the keeper tells of exactly
+//! those who were there when their node died. `simulations` does this with many nodes and faults.
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use tokio::time::Instant;
+
+use super::reporter::REPORT_BYTES;
+use super::store::DEAD_NODE_TIMEOUT;
+use super::*;
+
+const NODE: Incarnation = Incarnation(1);
+const BACKUP_NODE: Incarnation = Incarnation(2);
+const ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 1236);
+
+fn cluster(nodes: &[(u128, u8, bool)], dead: &[u128]) -> Cluster {
+    let node = |&(node, host, is_draining): &(u128, u8, bool)| {
+        let address = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, host), 1236);
+        (Incarnation(node), ServingNode { address, is_draining })
+    };
+    Cluster {
+        nodes: nodes.iter().map(node).collect(),
+        dead: dead.iter().copied().map(Incarnation).collect(),
+        joined: true,
+        gateways: BTreeSet::new(),
+    }
+}
+
+fn backup_of(client: u32, session: usize) -> ClientBackup {
+    let from = "192.0.2.1:5".parse().expect("an address");
+    ClientBackup { id: client, port: 8282, from, session: vec![b's'; session].into() }
+}
+
+fn report(reset: bool, complete: bool, updated: Vec<ClientBackup>) -> BackupReport {
+    report_with_generation(1, reset, complete, updated)
+}
+
+fn report_with_generation(
+    generation: u64,
+    reset: bool,
+    complete: bool,
+    updated: Vec<ClientBackup>,
+) -> BackupReport {
+    BackupReport { node_address: ADDRESS, generation, reset, complete, removed: vec![], updated }
+}
+
+/// The clients of which the keeper tells within two seconds. Other nodes agree.
+fn closed_clients(
+    store: &mut BackupStore,
+    cluster: &Cluster,
+    now: Instant,
+) -> Vec<(SocketAddrV4, Vec<ClientBackup>)> {
+    closed_clients_within(Duration::from_secs(2), store, cluster, now)
+}
+
+fn closed_clients_within(
+    time: Duration,
+    store: &mut BackupStore,
+    cluster: &Cluster,
+    start: Instant,
+) -> Vec<(SocketAddrV4, Vec<ClientBackup>)> {
+    let (mut closed, mut now) = (Vec::new(), start);
+    while now < start + time {
+        for (dead, action) in store.poll(cluster, BACKUP_NODE, now) {
+            match action {
+                BackupAction::Wait => {}
+                BackupAction::RequestApproval(nodes, _) => {
+                    nodes.iter().for_each(|node| store.handle_approval(*node, dead, true))
+                }
+                BackupAction::SendCloseEvents(address, clients) => closed.push((address, clients)),
+            }
+        }
+        now += Duration::from_millis(100);
+    }
+    closed
+}
+
+#[test]
+fn the_backup_node_is_the_next_node() {
+    let three = cluster(&[(1, 1, false), (2, 2, false), (3, 3, false)], &[]);
+    let backup_nodes = |cluster: &Cluster| {
+        [1, 2, 3].map(|node| cluster.backup_node(Incarnation(node)).map(|it| it.0))
+    };
+    assert_eq!(backup_nodes(&three), [Some(2), Some(3), Some(1)]);
+    let one_address = cluster(&[(1, 1, false), (2, 1, false), (3, 1, false)], &[]);
+    assert_eq!(backup_nodes(&one_address), [Some(2), Some(3), Some(1)]);
+    let draining = cluster(&[(1, 1, false), (2, 2, true), (3, 3, false)], &[]);
+    assert_eq!(draining.backup_node(NODE), Some(Incarnation(3)));
+    assert_eq!(cluster(&[(1, 1, false)], &[]).backup_node(NODE), None);
+}
+
+#[test]
+fn workers_get_only_reachable_addresses() {
+    let address = |text: &str| text.parse::<SocketAddrV4>().expect("an address");
+    let (loopback, remote) = (address("127.0.0.1:1236"), address("10.0.0.2:1236"));
+    let node =
+        |(number, address)| (Incarnation(number), ServingNode { address, is_draining: false });
+    let nodes = [(1, loopback), (2, loopback), (3, remote)].map(node).into();
+    let cluster = Cluster { nodes, ..Cluster::default() };
+    assert_eq!(cluster.addresses(loopback), [loopback, remote].into());
+    assert_eq!(cluster.addresses(remote), [remote].into());
+    assert_eq!(cluster.nodes_at(loopback), [Incarnation(1), Incarnation(2)].into());
+}
+
+#[test]
+fn close_events_are_sent_once_and_only_for_dead_nodes() {
+    let new_store = || {
+        let mut store = BackupStore::default();
+        assert!(store.handle_report(NODE, report(true, true, vec![backup_of(8, 3)])));
+        store
+    };
+    let (both, alone) =
+        (cluster(&[(1, 1, false), (2, 2, false)], &[]), cluster(&[(2, 2, false)], &[]));
+    let (killed, now) = (cluster(&[(2, 2, false)], &[1]), Instant::now());
+    let expected = vec![(ADDRESS, vec![backup_of(8, 3)])];
+    let mut store = new_store();
+    assert!(closed_clients(&mut store, &both, now).is_empty());
+    assert_eq!(closed_clients(&mut store, &killed, now), expected, "its process is gone");
+    assert!(!store.handle_report(NODE, report(true, true, vec![backup_of(8, 3)])), "a late letter");
+    assert!(closed_clients(&mut store, &killed, now).is_empty());
+    let mut store = new_store();
+    assert!(
+        closed_clients_within(DEAD_NODE_TIMEOUT, &mut store, &alone, now).is_empty(),
+        "only silent"
+    );
+    assert!(closed_clients(&mut store, &both, now + DEAD_NODE_TIMEOUT).is_empty(), "back");
+    let long = DEAD_NODE_TIMEOUT + Duration::from_secs(2);
+    assert_eq!(closed_clients_within(long, &mut store, &alone, now + DEAD_NODE_TIMEOUT), expected);
+    let mut store = new_store();
+    assert!(closed_clients(&mut store, &alone, now).is_empty());
+    let later = now + 2 * DEAD_NODE_TIMEOUT;
+    assert!(closed_clients(&mut store, &alone, later).is_empty(), "this node itself stood still");
+    let draining = cluster(&[(1, 1, true), (2, 2, false)], &[]);
+    let mut store = new_store();
+    store.poll(&draining, BACKUP_NODE, now);
+    assert_eq!(
+        closed_clients(&mut store, &killed, now),
+        expected,
+        "it died before it closed its client"
+    );
+    let mut store = new_store();
+    store.poll(&draining, BACKUP_NODE, now);
+    store.handle_report(NODE, BackupReport { removed: vec![8], ..report(false, true, vec![]) });
+    assert!(
+        closed_clients(&mut store, &killed, now).is_empty(),
+        "it has closed its clients itself"
+    );
+    let mut store = new_store();
+    store.handle_report(NODE, report(true, false, vec![]));
+    assert!(closed_clients(&mut store, &killed, now).is_empty(), "another one is its keeper now");
+    assert!(
+        !BackupStore::default().handle_report(NODE, report(false, true, vec![])),
+        "the beginning is missing"
+    );
+}
+
+#[test]
+fn only_one_of_two_backup_nodes_sends_close_events() {
+    let killed = cluster(&[(2, 2, false), (3, 3, false)], &[1]);
+    let [mut former, mut current] = [1, 2].map(|generation| {
+        let mut store = BackupStore::default();
+        store.handle_report(
+            NODE,
+            report_with_generation(generation, true, true, vec![backup_of(8, 3)]),
+        );
+        store
+    });
+    assert!(!current.handle_approval_request(NODE, 1), "it knows them better");
+    assert!(former.handle_approval_request(NODE, 2));
+    assert!(
+        closed_clients(&mut former, &killed, Instant::now()).is_empty(),
+        "it has forgotten them"
+    );
+    assert_eq!(closed_clients(&mut current, &killed, Instant::now()).len(), 1);
+    assert!(!current.handle_approval_request(NODE, 3), "it has told already");
+}
+
+proptest! {
+    #[test]
+    fn the_backup_has_exactly_the_connected_clients(
+        steps in vec((0..8_u32, 0..3_usize, any::<bool>(), 0..10_u8), 0..80),
+        size in prop_oneof![Just(1), Just(REPORT_BYTES / 2)],
+    ) {
+        let both = cluster(&[(1, 1, false), (2, 2, false)], &[]);
+        let (mut clients, mut reporter) = (HashMap::new(), BackupReporter::default());
+        let mut store = BackupStore::default();
+        reporter.set_cluster(&both, NODE, [].into_iter());
+        let mut send_reports = |reporter: &mut BackupReporter, clients: &HashMap<u32, ClientBackup>, limit| {
+            for _ in 0..limit {
+                let next = reporter.next_report(ADDRESS, |client| clients.get(&client).cloned());
+                let Some((to, report)) = next else { return };
+                assert_eq!(to, BACKUP_NODE);
+                let accepted = store.handle_report(NODE, report);
+                reporter.handle_response(to, accepted, clients.keys().copied());
+            }
+        };
+        for (client, session, connected, chance) in steps {
+            match connected {
+                true => _ = clients.insert(client, backup_of(client, size * (session + 1))),
+                false => _ = clients.remove(&client),
+            }
+            reporter.mark_dirty(client);
+            match chance {
+                // A letter got lost.
+                0 => {
+                    reporter.next_report(ADDRESS, |client| clients.get(&client).cloned());
+                    reporter.handle_response(BACKUP_NODE, false, clients.keys().copied());
+                }
+                1..=3 => send_reports(&mut reporter, &clients, 1),
+                _ => {}
+            }
+        }
+        send_reports(&mut reporter, &clients, usize::MAX);
+        prop_assert!(reporter.is_synced());
+        let closed = closed_clients(&mut store, &cluster(&[(2, 2, false)], &[1]), Instant::now());
+        let mut expected: Vec<ClientBackup> = clients.into_values().collect();
+        expected.sort_by_key(|client_backup| client_backup.id);
+        prop_assert_eq!(closed, vec![(ADDRESS, expected)]);
+    }
+}

@@ -1,0 +1,61 @@
+//! Letters between nodes that serve applications of GatewayWorker.
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::backup::BackupReport;
+use super::peer_gateways::PeerPacket;
+use crate::protocol::ids::Incarnation;
+use crate::protocol::msgpack;
+
+/// See the module. `number` is the sender's, for the answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Envelope {
+    /// News between siblings.
+    #[serde(rename = "Words")]
+    Packet(PeerPacket),
+    /// News of a node for its keeper. The answer is whether it is kept.
+    Report { request_id: u64, report: BackupReport },
+    /// Asks whether the sender may have workers told of the clients of a dead node. `generation` is that of the node's last
+    /// report to the sender.
+    Died { request_id: u64, node: Incarnation, generation: u64 },
+    #[serde(rename = "Answer")]
+    Response { request_id: u64, accepted: bool },
+}
+
+impl Envelope {
+    pub(super) fn encode(&self) -> Bytes {
+        rmp_serde::to_vec(self).expect("numbers, addresses and bytes can be written").into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let describe = |error| format!("a letter is in a form that this node can't read: {error}");
+        msgpack::decode(bytes).map_err(describe)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn envelopes_round_trip() {
+        let node = "10.0.0.1:1236".parse().expect("an address");
+        let (removed, updated) = (vec![7], Vec::new());
+        let report = BackupReport {
+            node_address: node,
+            generation: 1,
+            reset: true,
+            complete: false,
+            removed,
+            updated,
+        };
+        for envelope in [
+            Envelope::Report { request_id: 1, report },
+            Envelope::Died { request_id: 2, node: Incarnation(9), generation: 7 },
+            Envelope::Response { request_id: 2, accepted: true },
+        ] {
+            assert_eq!(Envelope::decode(&envelope.encode()).expect("a letter"), envelope);
+        }
+        assert!(Envelope::decode(b"noise").is_err());
+    }
+}

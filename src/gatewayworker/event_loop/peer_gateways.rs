@@ -1,0 +1,117 @@
+//! Talks with siblings; see [`crate::gatewayworker::peer_gateways`].
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::client_events::wait_until;
+use super::queries::PeerQuery;
+use super::{EventLoop, EventLoopRef};
+use crate::gateway::ws;
+use crate::gatewayworker::envelope::Envelope;
+use crate::gatewayworker::frame::{Frame, is_close_event};
+use crate::gatewayworker::peer_gateways::{PeerEvent, PeerMessage, PeerPacket, block_of};
+use crate::gatewayworker::request::PhpRequest;
+use crate::protocol::ids::Incarnation;
+
+/// The close code for clients that must connect again to get another id.
+const SERVICE_RESTART: u16 = 1012;
+
+/// Waits until this node has found the others, and its siblings have told what they have.
+pub(in crate::gatewayworker) async fn peers_synced(event_loop: &EventLoopRef) {
+    wait_until(event_loop, |event_loop| event_loop.joined && event_loop.peers.are_synced()).await;
+}
+
+impl EventLoop {
+    pub(super) fn forget_peer(&mut self, peer: Incarnation) {
+        self.finish_queries_without(peer);
+        self.php_connections.router.remove_peer_clients(|origin| origin == peer);
+        self.state_changed.notify_waiters();
+    }
+
+    /// Does what a sibling tells.
+    pub(super) fn handle_peer_packet(&mut self, from: Incarnation, messages: PeerPacket) {
+        let PeerEvent { messages, lost_blocks, was_reset } =
+            self.peers.handle_packet(from, messages, Instant::now());
+        if was_reset {
+            self.forget_peer(from);
+        }
+        for message in messages {
+            match message {
+                PeerMessage::Command(frame) => {
+                    // The sibling has read it, and logged if it couldn't.
+                    if let Ok(frame) = Frame::parse(&frame)
+                        && let Ok(command) = PhpRequest::parse(&frame)
+                    {
+                        self.execute(&command);
+                    }
+                }
+                PeerMessage::Query { id, frame } => {
+                    self.handle_peer_query(PeerQuery { peer: from, id, frame });
+                }
+                PeerMessage::Response { id, result, is_last } => {
+                    self.queries.add_chunk(id, from, result, is_last);
+                    self.finish_query_if_complete(id);
+                }
+                PeerMessage::Event { client, frame } => self.handle_peer_event(from, client, frame),
+                // These are about the sibling itself.
+                PeerMessage::Blocks { .. }
+                | PeerMessage::Names { .. }
+                | PeerMessage::Workers(_) => {}
+            }
+        }
+        if !lost_blocks.is_empty() {
+            self.close_clients_in_blocks(&lost_blocks);
+        }
+        // Clients may wait for workers of the sibling.
+        self.state_changed.notify_waiters();
+    }
+
+    /// Brings an event of a sibling's client to a worker here.
+    pub(super) fn handle_peer_event(&mut self, origin: Incarnation, client: u32, event: Bytes) {
+        let is_last = is_close_event(&event);
+        match self.php_connections.router.route_peer_event(origin, client, is_last) {
+            Some(connection) => _ = self.php_connections.send(connection, event, &mut self.writes),
+            None if is_last => self.outage.buffer_peer_close(client, event, &mut self.writes),
+            // As if the worker had gone a moment later.
+            None => tracing::debug!(of = %origin, client, "gatewayworker.event_dropped"),
+        }
+    }
+
+    /// Closes the clients whose ids clients of another node have, too. Their browsers connect again.
+    fn close_clients_in_blocks(&mut self, blocks: &[u16]) {
+        let is_conflicting = |id: &u32| blocks.contains(&block_of(*id));
+        let clients: Vec<u32> = self.clients.by_id.keys().copied().filter(is_conflicting).collect();
+        tracing::info!(clients = clients.len(), "gatewayworker.clients_closed");
+        for client in clients {
+            self.close_client(client, Some(ws::close(SERVICE_RESTART, "connect again")));
+        }
+    }
+
+    /// Tells siblings what they must know, as far as it is due. To be called now and then, too: something may have got lost.
+    pub(super) fn send_to_peers(&mut self) {
+        if self.peers.is_empty() {
+            return;
+        }
+        for query in std::mem::take(&mut self.queries.deferred) {
+            self.handle_peer_query(query);
+        }
+        let Self { peers, directory, direct_links, writes, .. } = self;
+        peers.set_workers(self.php_connections.worker_status(self.is_draining));
+        peers.sync_names(directory);
+        let now = Instant::now();
+        direct_links.close_stalled(peers, now, writes);
+        direct_links.rerouted.drain(..).for_each(|node| peers.retransmit(node));
+        for (to, packet) in peers.due_packets(now, |node| direct_links.by_node.contains_key(&node))
+        {
+            let envelope = Envelope::Packet(packet).encode();
+            if !direct_links.send(to, &envelope, writes) {
+                // Words that don't leave are written again, like those that get lost.
+                self.rpc.send(to, envelope);
+            }
+        }
+        for slow in peers.reset_overflowed() {
+            tracing::warn!(node = %slow, "gatewayworker.node_stuck");
+            self.finish_queries_without(slow);
+        }
+        self.writes.account(&mut self.peer_backlog_bytes, self.peers.bytes());
+    }
+}

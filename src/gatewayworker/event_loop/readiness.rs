@@ -1,0 +1,125 @@
+//! Tells on which links something has come, however many others there are. The system is asked, because the runtime hears
+//! of new bytes only between turns.
+use tokio::net::TcpStream;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Readiness(system::Poller);
+
+impl Readiness {
+    /// Watches the socket of a link.
+    pub(super) fn register(&mut self, connection: u64, socket: &TcpStream) {
+        self.0.add(connection, socket);
+    }
+
+    /// Watches the socket of a link no more. One that has ended would be news for ever.
+    pub(super) fn deregister(&self, socket: &TcpStream) {
+        self.0.remove(socket);
+    }
+
+    /// The links that have something to read, in the order in which they connected. `None` if the system can't tell: then
+    /// it may be any. `limit`: how many links there are.
+    pub(super) fn readable(&mut self, limit: usize) -> Option<Vec<u64>> {
+        let mut connections = self.0.ready(limit)?;
+        connections.sort_unstable();
+        Some(connections)
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod system {
+    use std::os::fd::OwnedFd;
+
+    use rustix::buffer::spare_capacity;
+    use rustix::event::Timespec;
+    use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+    use tokio::net::TcpStream;
+
+    pub(super) struct Poller {
+        /// `None` if the system has refused something.
+        epoll: Option<OwnedFd>,
+        events: Vec<Event>,
+    }
+
+    impl Default for Poller {
+        fn default() -> Self {
+            Self { epoll: epoll::create(CreateFlags::CLOEXEC).ok(), events: Vec::new() }
+        }
+    }
+
+    impl Poller {
+        pub(super) fn add(&mut self, connection: u64, socket: &TcpStream) {
+            let Some(epoll) = &self.epoll else { return };
+            if epoll::add(epoll, socket, EventData::new_u64(connection), EventFlags::IN).is_err() {
+                self.epoll = None;
+            }
+        }
+
+        pub(super) fn remove(&self, socket: &TcpStream) {
+            if let Some(epoll) = &self.epoll {
+                // An error means that it isn't watched any more.
+                let _closed = epoll::delete(epoll, socket);
+            }
+        }
+
+        pub(super) fn ready(&mut self, limit: usize) -> Option<Vec<u64>> {
+            let epoll = self.epoll.as_ref()?;
+            self.events.clear();
+            self.events.reserve(limit.max(1));
+            let no_wait = Timespec::default();
+            epoll::wait(epoll, spare_capacity(&mut self.events), Some(&no_wait)).ok()?;
+            Some(self.events.iter().map(|event| event.data.u64()).collect())
+        }
+    }
+}
+
+/// Other systems are for development: there, all links are read.
+#[cfg(not(target_os = "linux"))]
+mod system {
+    use tokio::net::TcpStream;
+
+    #[derive(Default)]
+    pub(super) struct Poller;
+
+    impl Poller {
+        pub(super) fn add(&mut self, _link: u64, _socket: &TcpStream) {}
+
+        pub(super) fn remove(&self, _socket: &TcpStream) {}
+
+        pub(super) fn ready(&mut self, _most: usize) -> Option<Vec<u64>> {
+            None
+        }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::io::Write as _;
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_readable_connections_are_listed() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let mut readiness = Readiness::default();
+        let mut connections: Vec<_> = (0..4)
+            .map(|connection| {
+                let local = std::net::TcpStream::connect(address).expect("connected");
+                local.set_nonblocking(true).expect("set");
+                let local = TcpStream::from_std(local).expect("a runtime");
+                readiness.register(connection, &local);
+                (local, Some(listener.accept().expect("accepted").0))
+            })
+            .collect();
+        assert_eq!(readiness.readable(4), Some(vec![]));
+        if let (_, Some(remote)) = &mut connections[3] {
+            remote.write_all(b"x").expect("written");
+        }
+        connections[1].1 = None;
+        assert_eq!(readiness.readable(4), Some(vec![1, 3]), "an end is news, too");
+        readiness.deregister(&connections[1].0);
+        assert_eq!(readiness.readable(4), Some(vec![3]));
+    }
+}

@@ -1,0 +1,146 @@
+//! The connections of those who haven't said who they are: clients before the end of their handshakes, and PHP processes
+//! before they have shown the secret key. There are few places for them, for a short time.
+//!
+//! When all places are taken, the host with the most of them loses its oldest one. So no host keeps another out, and many
+//! connections from one host, such as those of a proxy, find places as long as each soon says who it is.
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::Hash;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::gateway::client_network;
+
+/// Places of clients, and as many of PHP processes.
+pub const UNAUTHENTICATED_MAX: usize = 1024;
+/// How long each may be taken.
+pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// See the module. `Id` is the number of a connection.
+#[derive(Debug, Default)]
+pub(super) struct Unauthenticated<Id> {
+    /// In the order in which they came.
+    by_seq: BTreeMap<u64, Entry<Id>>,
+    /// Their places in this order.
+    seq_by_id: HashMap<Id, u64>,
+    by_host: HashMap<IpAddr, BTreeSet<u64>>,
+    next_seq: u64,
+    /// Nobody's time began before this.
+    restarted_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Entry<Id> {
+    id: Id,
+    host: IpAddr,
+    connected_at: Instant,
+}
+
+impl<Id: Copy + Eq + Hash> Unauthenticated<Id> {
+    pub(super) fn add(&mut self, id: Id, from: IpAddr, now: Instant) {
+        let (host, seq) = (client_network(from), self.next_seq);
+        self.next_seq += 1;
+        self.by_seq.insert(seq, Entry { id, host, connected_at: now });
+        self.seq_by_id.insert(id, seq);
+        self.by_host.entry(host).or_default().insert(seq);
+    }
+
+    /// One has said who it is, or has gone. Returns whether it was a stranger.
+    pub(super) fn remove(&mut self, id: Id) -> bool {
+        let seq = self.seq_by_id.remove(&id);
+        let Some((seq, entry)) = seq.and_then(|it| Some((it, self.by_seq.remove(&it)?))) else {
+            return false;
+        };
+        if let Some(seqs) = self.by_host.get_mut(&entry.host) {
+            seqs.remove(&seq);
+            if seqs.is_empty() {
+                self.by_host.remove(&entry.host);
+            }
+        }
+        true
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.by_seq.len()
+    }
+
+    /// The one that must go, if there are too many.
+    pub(super) fn next_to_evict(&self) -> Option<Id> {
+        if self.by_seq.len() <= UNAUTHENTICATED_MAX {
+            return None;
+        }
+        let busiest_host =
+            self.by_host.values().max_by_key(|it| (it.len(), Reverse(it.first().copied())))?;
+        Some(self.by_seq.get(busiest_host.first()?)?.id)
+    }
+
+    /// One whose time is over.
+    pub(super) fn next_expired(&self, now: Instant) -> Option<Id> {
+        let (_, oldest) = self.by_seq.first_key_value()?;
+        let start =
+            self.restarted_at.map_or(oldest.connected_at, |start| start.max(oldest.connected_at));
+        (now.saturating_duration_since(start) >= AUTH_TIMEOUT).then_some(oldest.id)
+    }
+
+    /// Begins everybody's time anew: they couldn't be heard so far.
+    pub(super) fn restart_timeouts(&mut self, now: Instant) {
+        self.restarted_at = Some(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(number: usize) -> IpAddr {
+        IpAddr::from([10, 0, (number >> 8) as u8, number as u8])
+    }
+
+    #[test]
+    fn eviction_picks_the_host_with_the_most_connections() {
+        let (mut connections, now) = (Unauthenticated::default(), Instant::now());
+        connections.add(0, host(0), now);
+        let mut evicted = Vec::new();
+        for id in 1..=UNAUTHENTICATED_MAX + 99 {
+            connections.add(id, host(1), now);
+            while let Some(id) = connections.next_to_evict() {
+                assert!(connections.remove(id));
+                evicted.push(id);
+            }
+        }
+        assert_eq!(evicted, (1..=100).collect::<Vec<_>>(), "its oldest, and nobody else's");
+        assert!(connections.remove(0) && !connections.remove(0) && !connections.remove(1));
+        assert_eq!(connections.count(), UNAUTHENTICATED_MAX - 1);
+    }
+
+    #[test]
+    fn among_equal_hosts_the_oldest_connection_is_evicted() {
+        let (mut connections, now) = (Unauthenticated::default(), Instant::now());
+        (0..=UNAUTHENTICATED_MAX).for_each(|id| connections.add(id, host(id), now));
+        assert_eq!(connections.next_to_evict(), Some(0));
+        let network = |last: u16| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, last]);
+        connections.add(UNAUTHENTICATED_MAX + 1, network(1), now);
+        connections.add(UNAUTHENTICATED_MAX + 2, network(2), now);
+        assert_eq!(
+            connections.next_to_evict(),
+            Some(UNAUTHENTICATED_MAX + 1),
+            "an IPv6 network is one host"
+        );
+    }
+
+    #[test]
+    fn unauthenticated_connections_time_out() {
+        let (mut connections, now) = (Unauthenticated::default(), Instant::now());
+        connections.add(1, host(1), now);
+        connections.add(2, host(1), now + AUTH_TIMEOUT / 2);
+        assert_eq!(connections.next_expired(now + AUTH_TIMEOUT / 2), None);
+        assert_eq!(connections.next_expired(now + AUTH_TIMEOUT), Some(1));
+        connections.restart_timeouts(now + AUTH_TIMEOUT);
+        assert_eq!(connections.next_expired(now + AUTH_TIMEOUT * 3 / 2), None);
+        assert_eq!(connections.next_expired(now + AUTH_TIMEOUT * 2), Some(1));
+        connections.remove(1);
+        assert_eq!(connections.next_expired(now + AUTH_TIMEOUT * 2), Some(2));
+    }
+}

@@ -1,0 +1,173 @@
+//! The turns of questions to a backend. As many are under way as it answers in time. That number is found as TCP finds
+//! its window: quick answers widen it, late ones halve it. The other questions wait, and the clients that wait have
+//! their turns in rounds, so that one with many questions holds nobody up. If that takes so long that answers would come
+//! too late, those who have come last go first.
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::tasks::lock;
+
+use window::Window;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Limiter(Mutex<LimiterState>);
+
+/// The right to have a question under way. It ends when it is dropped.
+#[derive(Debug)]
+pub(super) struct Permit(Arc<Limiter>);
+
+#[derive(Debug)]
+struct LimiterState {
+    window: Window,
+    /// How long questions wait in order.
+    lifo_after: Duration,
+    in_flight: usize,
+    waiters: BTreeMap<QueueKey, Waiter>,
+    /// The last round of each client that waits, and how many questions of it do.
+    clients: BTreeMap<Box<str>, (u64, usize)>,
+    round: u64,
+    sequence: u64,
+}
+
+/// A round, and the number of the question.
+type QueueKey = (u64, u64);
+
+#[derive(Debug)]
+struct Waiter {
+    client: Box<str>,
+    queued_at: Instant,
+    permit_tx: oneshot::Sender<Permit>,
+}
+
+/// A question that waits. It leaves the queue when it is dropped.
+struct Acquire<'a> {
+    limiter: &'a Limiter,
+    key: QueueKey,
+    permit_rx: oneshot::Receiver<Permit>,
+}
+
+impl Limiter {
+    /// At most `limit` questions are under way. Answers within `fast_threshold` never count as slow. After `lifo_after` in the queue,
+    /// an answer may come too late.
+    pub(super) fn new(limit: usize, fast_threshold: Duration, lifo_after: Duration) -> Arc<Self> {
+        let window = Window::new(limit, fast_threshold);
+        let (waiters, clients) = (BTreeMap::new(), BTreeMap::new());
+        let state = LimiterState {
+            window,
+            lifo_after,
+            in_flight: 0,
+            waiters,
+            clients,
+            round: 0,
+            sequence: 0,
+        };
+        Arc::new(Self(Mutex::new(state)))
+    }
+
+    /// Waits for the turn of a client's question. Those without a client have their turns as if each had its own.
+    pub(super) async fn acquire(self: &Arc<Self>, client: &str) -> Permit {
+        let mut pending = {
+            let mut state = lock(&self.0);
+            if state.waiters.is_empty() && state.in_flight < state.window.size {
+                state.in_flight += 1;
+                return Permit(self.clone());
+            }
+            let (permit_tx, permit_rx) = oneshot::channel();
+            let key = state.enqueue(client, permit_tx);
+            Acquire { limiter: self, key, permit_rx }
+        };
+        (&mut pending.permit_rx)
+            .await
+            .expect("only the question itself leaves the queue without a turn")
+    }
+
+    /// Gives turns to those who wait, as many as there is room for.
+    fn grant(self: &Arc<Self>) {
+        loop {
+            let Some(next) = lock(&self.0).dequeue() else { return };
+            // If the question is gone, its turn ends here, and the next one has it.
+            drop(next.send(Permit(self.clone())));
+        }
+    }
+}
+
+impl Permit {
+    /// Notes that a question was answered that was sent at this time.
+    pub(super) fn record_success(&self, sent_at: Instant) {
+        let state = &mut *lock(&self.0.0);
+        state.window.record_success(sent_at, state.in_flight, !state.waiters.is_empty());
+    }
+
+    /// Notes that it wasn't, or not in time.
+    pub(super) fn record_failure(&self, sent_at: Instant) {
+        lock(&self.0.0).window.record_failure(sent_at);
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        lock(&self.0.0).in_flight -= 1;
+        self.0.grant();
+    }
+}
+
+impl Drop for Acquire<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.limiter.0);
+        let removed = state.waiters.remove(&self.key);
+        if let Some(removed) = removed {
+            state.decrement_client(&removed.client);
+        }
+    }
+}
+
+impl LimiterState {
+    fn enqueue(&mut self, client: &str, permit_tx: oneshot::Sender<Permit>) -> QueueKey {
+        self.sequence += 1;
+        let mut round = self.round;
+        if !client.is_empty() {
+            let (last, count) = self.clients.entry(client.into()).or_default();
+            round = if *count == 0 { round } else { round.max(*last + 1) };
+            (*last, *count) = (round, *count + 1);
+        }
+        let key = (round, self.sequence);
+        self.waiters
+            .insert(key, Waiter { client: client.into(), queued_at: Instant::now(), permit_tx });
+        key
+    }
+
+    fn dequeue(&mut self) -> Option<oneshot::Sender<Permit>> {
+        if self.in_flight >= self.window.size {
+            return None;
+        }
+        let (&(round, sequence), first) = self.waiters.first_key_value()?;
+        let newest = self.waiters.range((round, sequence)..=(round, u64::MAX)).next_back();
+        let key = match newest {
+            Some((newest, _)) if first.queued_at.elapsed() > self.lifo_after => *newest,
+            _ => (round, sequence),
+        };
+        let Waiter { client, permit_tx, .. } = self.waiters.remove(&key)?;
+        self.round = round;
+        self.decrement_client(&client);
+        self.in_flight += 1;
+        Some(permit_tx)
+    }
+
+    fn decrement_client(&mut self, client: &str) {
+        if let Some((_, count)) = self.clients.get_mut(client) {
+            *count -= 1;
+            if *count == 0 {
+                self.clients.remove(client);
+            }
+        }
+    }
+}

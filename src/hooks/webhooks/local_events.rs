@@ -1,0 +1,125 @@
+//! Events that only this node knows, such as those that clients send each other. They wait here until their backend has
+//! taken the ones before. If the node dies, they are lost.
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+
+use super::backlog::EncodedEvent;
+use crate::protocol::ids::Slot;
+use crate::tasks::lock;
+
+/// Stands for the slot of reports, which have none.
+pub(super) const LOCAL_SLOT: Slot = Slot(u16::MAX);
+/// Reports for one backend, and their bytes. Above it, the oldest are dropped, as those of a slot are.
+const EVENTS_MAX: usize = 4_096;
+const BYTES_MAX: usize = 1 << 20;
+/// Reports that a backend gets at once.
+const BATCH_MAX: usize = 256;
+
+/// An event in the form of its backend.
+#[derive(Debug)]
+pub struct LocalEvent {
+    /// The kind, for the log.
+    pub kind: &'static str,
+    /// The event.
+    pub json: String,
+}
+
+/// See the module. A clone has the same ones.
+#[derive(Debug, Clone, Default)]
+pub struct LocalEvents(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    queues: Mutex<BTreeMap<Arc<str>, Queue>>,
+    notify: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    events: VecDeque<LocalEvent>,
+    bytes: usize,
+    /// Reports that came before the first of the queue.
+    first_sequence: u64,
+    dropped: u64,
+}
+
+/// Reports that go out together.
+#[derive(Debug)]
+pub(super) struct LocalBatch {
+    pub(super) number: u64,
+    pub(super) events: Vec<EncodedEvent>,
+    /// How many were dropped before them.
+    pub(super) dropped: u64,
+}
+
+impl Queue {
+    fn pop(&mut self) -> Option<LocalEvent> {
+        let event = self.events.pop_front()?;
+        self.bytes -= event.json.len();
+        self.first_sequence += 1;
+        Some(event)
+    }
+}
+
+impl LocalEvents {
+    /// Adds a report for the backend that gets those of this name.
+    pub fn push(&self, name: &Arc<str>, event: LocalEvent) {
+        let mut queues = lock(&self.0.queues);
+        let queue = queues.entry(name.clone()).or_default();
+        queue.bytes += event.json.len();
+        queue.events.push_back(event);
+        while queue.events.len() > EVENTS_MAX || queue.bytes > BYTES_MAX {
+            queue.pop();
+            queue.dropped += 1;
+        }
+        drop(queues);
+        self.0.notify.notify_one();
+    }
+
+    /// Waits until some may have come.
+    pub(super) async fn notified(&self) {
+        self.0.notify.notified().await;
+    }
+
+    /// Takes the next ones out; `None` if there are none.
+    pub(super) fn take_batch(&self, name: &str) -> Option<LocalBatch> {
+        let mut queues = lock(&self.0.queues);
+        let queue = queues.get_mut(name).filter(|queue| !queue.events.is_empty())?;
+        let (first, dropped) = (queue.first_sequence, std::mem::take(&mut queue.dropped));
+        let count = queue.events.len().min(BATCH_MAX);
+        let events = (0..count).filter_map(|_| queue.pop());
+        let encoded = (first..).zip(events).map(|(id, LocalEvent { kind, json })| {
+            let id = format!("report {id}").into();
+            EncodedEvent { id, kind, time_ms: 0, json }
+        });
+        Some(LocalBatch { number: first, events: encoded.collect(), dropped })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_events_are_dropped() {
+        let (events, name) = (LocalEvents::default(), Arc::from("shop"));
+        for number in 0..EVENTS_MAX + 3 {
+            events.push(&name, LocalEvent { kind: "client_event", json: number.to_string() });
+        }
+        assert!(events.take_batch("other").is_none());
+        let batch = events.take_batch("shop").expect("reports");
+        assert_eq!(
+            (batch.dropped, batch.events.len(), &*batch.events[0].json),
+            (3, BATCH_MAX, "3")
+        );
+        let next = events.take_batch("shop").expect("reports");
+        assert_eq!((next.dropped, next.number), (0, 3 + BATCH_MAX as u64));
+        for _ in 0..3 {
+            events
+                .push(&name, LocalEvent { kind: "client_event", json: "x".repeat(BYTES_MAX / 2) });
+        }
+        assert_eq!(events.take_batch("shop").expect("reports").events.len(), 2, "by bytes");
+    }
+}

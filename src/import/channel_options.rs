@@ -1,0 +1,299 @@
+//! Options of channels. Several of Centrifugo's become one of ours, and some of them need others.
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::draft::Draft;
+use super::hooks::proxy_for;
+use super::old_config::{KeyPrefix, renamed_note};
+use super::settings::ANY_FORMAT;
+use super::tree::Tree;
+use super::v5_keys::v6_option;
+use super::values::{
+    duration_to_toml, is_disabled, parse_bool, parse_go_duration, parse_integer, parse_string,
+};
+use super::{legacy, pro};
+
+/// Options with the same name and meaning, and the one of ours that each needs.
+const SAME_NAME: [(&str, Prerequisite); 13] = [
+    ("allow_subscribe_for_client", Prerequisite::NoSubscribeProxy),
+    ("allow_subscribe_for_anonymous", Prerequisite::NoSubscribeProxy),
+    ("allow_user_limited_channels", Prerequisite::Nothing),
+    ("allow_tags_filter", Prerequisite::Nothing),
+    ("allow_publish_for_client", Prerequisite::NoPublishProxy),
+    ("allow_publish_for_subscriber", Prerequisite::NoPublishProxy),
+    ("allow_publish_for_anonymous", Prerequisite::NoPublishProxy),
+    ("allow_presence_for_client", Prerequisite::Presence),
+    ("allow_presence_for_subscriber", Prerequisite::Presence),
+    ("allow_presence_for_anonymous", Prerequisite::Presence),
+    ("allow_history_for_client", Prerequisite::History),
+    ("allow_history_for_subscriber", Prerequisite::History),
+    ("allow_history_for_anonymous", Prerequisite::History),
+];
+
+/// An option has no effect without this.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Prerequisite {
+    Nothing,
+    Presence,
+    History,
+    /// If a backend decides about subscriptions, the option isn't asked.
+    NoSubscribeProxy,
+    /// The same for publications.
+    NoPublishProxy,
+}
+
+const NO_STREAM: &str =
+    "publications don't come from your backend as a stream: let it publish them by the server API";
+const NO_SUBSCRIPTION_TYPES: &str =
+    "channels have streams of publications, and no other subscription type";
+const NO_CACHE: &str = "a subscriber doesn't get the latest publication by itself: let clients read it, with `history({limit: 1, reverse: true})`";
+
+/// Options without an equal, and whether somebody notices.
+const UNSUPPORTED: [(&str, bool, &str); 6] = [
+    ("auto_cache_recover", true, NO_CACHE),
+    (
+        "channel_regex",
+        true,
+        "names of channels aren't compared with a pattern: clients can use any name that the other options allow",
+    ),
+    ("map_clients_presence_channel_prefix", true, NO_SUBSCRIPTION_TYPES),
+    ("map_users_presence_channel_prefix", true, NO_SUBSCRIPTION_TYPES),
+    ("subscribe_stream_proxy_enabled", true, NO_STREAM),
+    ("subscribe_stream_proxy_bidirectional", false, NO_STREAM),
+];
+
+/// Options that are read together, or that only serve others.
+const HANDLED_SEPARATELY: [&str; 25] = [
+    "allow_positioning",
+    "allow_recovery",
+    "allowed_delta_types",
+    "cache_empty_proxy_name",
+    "delta_publish",
+    "force_positioning",
+    "force_push_join_leave",
+    "force_recovery",
+    "force_recovery_mode",
+    "history_meta_ttl",
+    "history_size",
+    "history_ttl",
+    "join_leave",
+    "map",
+    "name",
+    "presence",
+    "publication_data_format",
+    "publish_proxy_enabled",
+    "publish_proxy_name",
+    "shared_poll",
+    "sub_refresh_proxy_enabled",
+    "sub_refresh_proxy_name",
+    "subscribe_proxy_enabled",
+    "subscribe_proxy_name",
+    "subscription_type",
+];
+
+/// Whether Centrifugo has an option of this name.
+pub(super) fn is_known(option: &str) -> bool {
+    SAME_NAME.iter().any(|(name, _)| *name == option)
+        || UNSUPPORTED.iter().any(|(name, ..)| *name == option)
+        || (HANDLED_SEPARATELY.contains(&option) && option != "name")
+        || option == "subscribe_stream_proxy_name"
+}
+
+/// Takes the options of a group of channels into a table of the new file. `place` is where they stand in the old one.
+pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft: &mut Draft) {
+    let mut group = ChannelGroup { table, key_prefix, options, draft };
+    let history = group.import_history();
+    let presence = group.is_true("presence");
+    if presence {
+        group.set("presence", true, "presence");
+    }
+    for (option, prerequisite) in SAME_NAME {
+        let is_met = match prerequisite {
+            Prerequisite::Nothing => true,
+            Prerequisite::Presence => presence,
+            Prerequisite::History => history,
+            Prerequisite::NoSubscribeProxy => group.is_unproxied("subscribe"),
+            Prerequisite::NoPublishProxy => group.is_unproxied("publish"),
+        };
+        if is_met && group.is_true(option) {
+            group.set(option, true, option);
+        }
+    }
+    if group.is_enabled("allowed_delta_types") {
+        // There is one type. Here, all publications of the channel come so, whatever `delta_publish` says.
+        group.set("delta", true, "allowed_delta_types");
+    }
+    group.import_join_leave(presence);
+    if history {
+        group.import_recovery();
+    }
+    group.note_unsupported();
+    let has_legacy = options.keys().any(|option| legacy::current_option(option).is_some());
+    if has_legacy
+        && !group.is_enabled("allow_subscribe_for_client")
+        && group.is_unproxied("subscribe")
+    {
+        group.note("allow_subscribe_for_client", legacy::SUBSCRIBE_NOT_ALLOWED, true);
+    }
+}
+
+struct ChannelGroup<'a> {
+    table: &'a str,
+    key_prefix: &'a KeyPrefix,
+    options: &'a Tree,
+    draft: &'a mut Draft,
+}
+
+impl ChannelGroup<'_> {
+    fn is_enabled(&self, option: &str) -> bool {
+        self.options.get(option).is_some_and(|value| !is_disabled(value))
+    }
+
+    /// Whether the options decide about an event, and no backend.
+    fn is_unproxied(&self, event: &str) -> bool {
+        proxy_for(self.options, event).is_none()
+            && !self.is_enabled("subscribe_stream_proxy_enabled")
+    }
+
+    /// Whether an option is true. Any other value must not give anybody a right, so it counts as false.
+    fn is_true(&mut self, option: &str) -> bool {
+        let Some(value) = self.options.get(option) else { return false };
+        parse_bool(value).unwrap_or_else(|| {
+            self.note(option, "must be true or false, and was taken as false", true);
+            false
+        })
+    }
+
+    /// The first of these options that is on.
+    fn first_enabled(&self, options: &[&'static str]) -> Option<&'static str> {
+        options.iter().copied().find(|option| self.is_enabled(option))
+    }
+
+    /// Sets an option of ours; `from` is the one of Centrifugo, which becomes a comment if it is another.
+    fn set(&mut self, option: &str, value: impl Into<toml::Value>, from: &str) {
+        let key = format!("{}.{option}", self.table);
+        let name = if from == option { key.clone() } else { from.to_owned() };
+        self.draft.set(&key, value.into(), &name);
+    }
+
+    fn note(&mut self, option: &str, reason: &str, breaking: bool) {
+        self.draft.note(&self.key_prefix.key(option), reason, breaking);
+    }
+
+    /// The value of an option, or the default if it isn't set; `None` if it can't be read, which is noted.
+    fn value<T: Default>(
+        &mut self,
+        option: &str,
+        read: fn(&Value) -> Option<T>,
+        reason: &str,
+    ) -> Option<T> {
+        let value = self.options.get(option).filter(|value| !is_disabled(value));
+        let value = value.map_or(Some(T::default()), read);
+        if value.is_none() {
+            self.note(option, reason, true);
+        }
+        value
+    }
+
+    /// Takes size and time of the history; false if there is none.
+    fn import_history(&mut self) -> bool {
+        let size = self.value("history_size", parse_integer, "must be a whole number");
+        let ttl = self.value(
+            "history_ttl",
+            parse_go_duration,
+            "must be a duration with a unit, such as 30s",
+        );
+        let (Some(size), Some(ttl)) = (size, ttl) else { return false };
+        if size <= 0 || ttl.is_zero() {
+            if let Some(option) = self.first_enabled(&["history_size", "history_ttl"]) {
+                let reason =
+                    "a channel keeps history only with both `history_size` and `history_ttl`";
+                self.note(option, reason, true);
+            }
+            return false;
+        }
+        let ttl = duration_to_toml(Duration::from_secs(ttl.as_secs().max(1)));
+        for (option, value) in [("history_size", size.into()), ("history_ttl", ttl)] {
+            let nearest = self.draft.nearest_allowed(&format!("{}.{option}", self.table), &value);
+            if nearest.is_some() {
+                let reason = "a channel keeps at most 100000 publications, for at most 30 days";
+                self.note(option, reason, true);
+            }
+            self.set(option, nearest.unwrap_or(value), option);
+        }
+        true
+    }
+
+    /// Clients recover if the server makes them, or if they ask for it and may.
+    fn import_recovery(&mut self) {
+        let options = [
+            "force_recovery",
+            "allow_recovery",
+            "force_positioning",
+            "allow_positioning",
+            "allow_history_for_client",
+            "allow_history_for_subscriber",
+        ];
+        if let Some(from) = self.first_enabled(&options) {
+            self.set("recovery", true, from);
+        }
+    }
+
+    /// Centrifugo tells subscribers of others only if it must, or if they ask for it and may use presence.
+    fn import_join_leave(&mut self, presence: bool) {
+        if !self.is_enabled("join_leave") {
+            return;
+        }
+        let presence_options = ["allow_presence_for_client", "allow_presence_for_subscriber"];
+        if self.is_enabled("force_push_join_leave") {
+            self.set("join_leave", true, "force_push_join_leave");
+        } else if presence && self.first_enabled(&presence_options).is_some() {
+            self.set("join_leave", true, "join_leave");
+            let reason = "all subscribers are told when others join and leave, not only those that ask for it";
+            self.note("join_leave", reason, false);
+        } else {
+            let reason = "nobody was told when others join and leave, because no client could ask for it: set `join_leave = true` if some were told by their tokens";
+            self.note("join_leave", reason, false);
+        }
+    }
+
+    fn note_unsupported(&mut self) {
+        for (option, breaking, reason) in UNSUPPORTED {
+            if self.is_enabled(option) {
+                self.note(option, reason, breaking);
+            }
+        }
+        let other_than = |option: &str, supported: &[&str]| {
+            let value = self.options.get(option).and_then(parse_string).unwrap_or_default();
+            !value.is_empty() && !supported.contains(&&*value)
+        };
+        let found = [
+            ("force_recovery_mode", other_than("force_recovery_mode", &["stream"]), NO_CACHE),
+            (
+                "subscription_type",
+                other_than("subscription_type", &["stream"]),
+                NO_SUBSCRIPTION_TYPES,
+            ),
+        ];
+        for (option, _, reason) in found.into_iter().filter(|(_, other, _)| *other) {
+            self.note(option, reason, true);
+        }
+        if self.is_enabled("publication_data_format") {
+            self.note("publication_data_format", ANY_FORMAT, false);
+        }
+        let other = |option: &&String| !is_known(option) && *option != "name";
+        let options = self.options;
+        for (option, value) in options.iter().filter(|(option, _)| other(option)) {
+            if let Some((reason, breaking)) = pro::option_note(option) {
+                self.draft.note_if_enabled(&self.key_prefix.key(option), value, reason, breaking);
+            } else if v6_option(option) != option {
+                self.note(option, &renamed_note(v6_option(option)), false);
+            } else if let Some(current_name) = legacy::current_option(option) {
+                self.note(option, &legacy::note(current_name), !is_disabled(value));
+            } else {
+                self.note(option, super::UNKNOWN_KEY, !is_disabled(value));
+            }
+        }
+    }
+}

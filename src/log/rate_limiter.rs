@@ -1,0 +1,70 @@
+//! A failure that comes again and again gets a line a minute for each cause. So somebody who makes several mistakes
+//! learns of all of them, and nobody can fill the disk.
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Pause between two lines about the same cause.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Lines in that time, whatever the causes are.
+const LINES_MAX: usize = 10;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct LogRateLimiter(Vec<LoggedCause>);
+
+#[derive(Debug)]
+struct LoggedCause {
+    text: String,
+    logged_at: Instant,
+    /// How often it came since its last line.
+    count: u64,
+}
+
+impl LogRateLimiter {
+    /// Counts a cause. If it is to have a line now, returns how often it came since the one before.
+    pub fn record(&mut self, text: &str) -> Option<u64> {
+        let is_due = |cause: &LoggedCause| cause.logged_at.elapsed() >= LOG_INTERVAL;
+        let now = Instant::now();
+        if let Some(entry) = self.0.iter_mut().find(|entry| entry.text == text) {
+            entry.count += 1;
+            return is_due(entry).then(|| {
+                entry.logged_at = now;
+                std::mem::take(&mut entry.count)
+            });
+        }
+        if self.0.len() >= LINES_MAX {
+            let oldest = (0..self.0.len()).min_by_key(|index| self.0[*index].logged_at)?;
+            if !is_due(&self.0[oldest]) {
+                return None;
+            }
+            self.0.swap_remove(oldest);
+        }
+        self.0.push(LoggedCause { text: text.to_owned(), logged_at: now, count: 0 });
+        Some(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_cause_is_logged_once_a_minute_and_the_total_is_capped() {
+        let mut limiter = LogRateLimiter::default();
+        assert_eq!([limiter.record("one"), limiter.record("other")], [Some(1); 2]);
+        assert_eq!(
+            [limiter.record("one"), limiter.record("one"), limiter.record("other")],
+            [None; 3]
+        );
+        let others = (0..100).filter(|n| limiter.record(&n.to_string()).is_some()).count();
+        assert_eq!(others, LINES_MAX - 2);
+        tokio::time::advance(LOG_INTERVAL).await;
+        assert_eq!(
+            [limiter.record("one"), limiter.record("other"), limiter.record("new")],
+            [Some(3), Some(2), Some(1)]
+        );
+        let others = (0..100).filter(|n| limiter.record(&n.to_string()).is_some()).count();
+        assert_eq!(others, LINES_MAX - 3);
+    }
+}

@@ -1,0 +1,164 @@
+//! Passes what membership sees to the cores and the links, and tells the log when the node serves in another
+//! way than before.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::missing_values::MissingValuesLog;
+use super::replication_monitor::{Notice, ReplicationMonitor};
+use super::restart_quorum::StableMembership;
+use crate::delivery::event::{Event, StateMachineStatus};
+use crate::engine::LinkNotification;
+use crate::mailbox::EngineSender;
+use crate::membership::{ClusterStateBuilder, Snapshot};
+use crate::memory::Headroom;
+use crate::ownership::serving::Serving;
+use crate::ownership::state::ClusterState;
+use crate::peers::Peers;
+use crate::protocol::ids::{Incarnation, NodeId};
+use crate::protocol::time::Millis;
+use crate::store::Outage;
+
+/// The part of the program that events of this file name in the log. `log.level` selects them by it.
+const LOG_TARGET: &str = "orbweb::node::copies";
+/// How often the task checks whether this node may serve. That also depends on time.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// See the module.
+pub struct ClusterStateTask {
+    builder: ClusterStateBuilder,
+    stable: Arc<StableMembership>,
+    engine: EngineSender,
+    peers: Peers,
+    cluster_state: Arc<ArcSwap<ClusterState>>,
+    status: Arc<ArcSwap<StateMachineStatus>>,
+    notifications: mpsc::Sender<LinkNotification>,
+    clock: fn() -> Millis,
+    /// Nodes whose links were closed because their process is gone.
+    dead: Vec<NodeId>,
+    /// Members with little room, as the cores were last told.
+    headrooms: BTreeMap<Incarnation, Headroom>,
+    replication_monitor: ReplicationMonitor,
+    /// Whether the cluster goes by fewer copies than this node is set to, as the log was last told.
+    is_factor_capped: bool,
+}
+
+impl ClusterStateTask {
+    /// Turns snapshots into outlooks by `builder`, which also knows the `stable` membership, and passes them to the
+    /// cores. Tells the links which nodes to reach. `outlook` keeps the last outlook for the API, and `status` has the
+    /// cores' status. `news` takes the reason why this node must end.
+    pub fn new(
+        (builder, stable): (ClusterStateBuilder, Arc<StableMembership>),
+        engine: EngineSender,
+        peers: Peers,
+        (cluster_state, status): (Arc<ArcSwap<ClusterState>>, Arc<ArcSwap<StateMachineStatus>>),
+        notifications: mpsc::Sender<LinkNotification>,
+        clock: fn() -> Millis,
+    ) -> Self {
+        let (dead, headrooms, replication_monitor) =
+            (Vec::new(), BTreeMap::new(), ReplicationMonitor::default());
+        let is_factor_capped = false;
+        Self {
+            builder,
+            stable,
+            engine,
+            peers,
+            cluster_state,
+            status,
+            notifications,
+            clock,
+            dead,
+            headrooms,
+            replication_monitor,
+            is_factor_capped,
+        }
+    }
+
+    /// Runs until membership or the cores end. It keeps `outage` up to date for the store.
+    pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>, outage: Arc<Outage>) {
+        let mut missing_values = MissingValuesLog::default();
+        let mut ticker = interval(CHECK_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        snapshots.mark_changed(); // the first one names the seeds
+        loop {
+            tokio::select! {
+                changed = snapshots.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let snapshot = snapshots.borrow_and_update().clone();
+                    self.update_links(&snapshot).await;
+                }
+                _ = ticker.tick() => {}
+            }
+            let snapshot = snapshots.borrow().clone();
+            let status = self.status.load();
+            let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
+            let now = (self.clock)();
+            if let Some(names) = self.stable.take_restored() {
+                self.builder.restore(names);
+            }
+            if let Some(cluster_state) = self.builder.observe(&snapshot, repaired, now) {
+                self.log_replication_factor(&snapshot);
+                self.cluster_state.store(cluster_state.clone());
+                if self.engine.push(Event::ClusterState(cluster_state)).await.is_err() {
+                    return;
+                }
+            }
+            self.stable.update(self.builder.stable_membership());
+            let headrooms = snapshot.headrooms();
+            if headrooms != self.headrooms {
+                self.headrooms.clone_from(&headrooms);
+                if self.engine.push(Event::Headroom(headrooms)).await.is_err() {
+                    return;
+                }
+            }
+            let cluster_state = self.cluster_state.load();
+            outage.observe(snapshot.me.incarnation, &cluster_state, now);
+            let notices =
+                self.replication_monitor.observe(cluster_state.serving, status.replication, now);
+            notices.into_iter().for_each(Notice::log);
+            missing_values.observe(&status.missing_values, now);
+        }
+    }
+
+    /// Tells the log when other nodes begin or end to keep the number of copies below this node's own.
+    fn log_replication_factor(&mut self, snapshot: &Snapshot) {
+        let effective = snapshot.replication_factor();
+        let configured = snapshot.me().map_or(effective, |me| me.metadata.copies);
+        let is_factor_capped = effective < configured;
+        if std::mem::replace(&mut self.is_factor_capped, is_factor_capped) == is_factor_capped {
+            return;
+        }
+        if is_factor_capped {
+            let lowest =
+                snapshot.members.iter().filter(|member| member.metadata.copies == effective);
+            let capped_by: Vec<&str> = lowest.map(|member| member.id.name.as_str()).collect();
+            tracing::warn!(target: LOG_TARGET, copies = effective, set = configured, by = ?capped_by, "copies.held_back");
+        } else {
+            tracing::info!(target: LOG_TARGET, copies = effective, "copies.as_set");
+        }
+    }
+
+    async fn update_links(&mut self, snapshot: &Snapshot) {
+        if let Some(newer) = &snapshot.replaced_by {
+            let reason = format!("{} at {} took over this node's name", newer.id, newer.address);
+            let _closed = self.notifications.send(LinkNotification::Refused(reason)).await;
+        }
+        // Close the links of a dead node only once: a link that it makes afterwards shows that it lives.
+        let newly_dead = snapshot.dead.iter().filter(|node| !self.dead.contains(node));
+        newly_dead.for_each(|node| self.peers.close_dead_link(node));
+        self.dead.clone_from(&snapshot.dead);
+        self.peers.set_targets(snapshot.dial_targets.clone());
+        self.peers.set_relays(snapshot.relays.clone());
+    }
+}
+
+/// Tells the log how a node without a mesh serves. That never changes.
+pub fn log_serving(serving: Serving) {
+    Notice::ServingChanged(serving).log();
+}

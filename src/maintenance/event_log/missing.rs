@@ -1,0 +1,96 @@
+//! The nodes that are gone without having said that they leave. Prometheus may know nothing of them: where it asks a
+//! platform for its targets, a node that isn't there is none.
+use std::collections::BTreeSet;
+
+use super::members::MemberStates;
+use crate::membership::MemberState;
+use crate::protocol::ids::NodeName;
+
+/// Maximum number of names that are remembered. Nodes with a new name at each start would otherwise need ever more.
+const KNOWN_MAX: usize = 4_096;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct MissingNodes {
+    /// Nodes that were `up` at some time.
+    known: BTreeSet<NodeName>,
+    /// The longest missing first.
+    names: Vec<NodeName>,
+}
+
+impl MissingNodes {
+    /// Compares the members with those `before`. A missing node counts until it is `up` again, or until a node that
+    /// nobody knew takes its place.
+    pub(super) fn observe(&mut self, before: &MemberStates, now: &MemberStates) {
+        for (name, _) in before.iter().filter(|(_, (_, state))| *state == MemberState::Up) {
+            // One that starts again isn't back yet: it may fail each time.
+            let is_gone = now.get(name).is_none_or(|(_, state)| *state < MemberState::Up);
+            if is_gone && !self.names.contains(name) {
+                self.names.push(name.clone());
+            }
+        }
+        if self.known.len() > KNOWN_MAX {
+            self.known.retain(|name| now.contains_key(name));
+        }
+        for (name, _) in now.iter().filter(|(_, (_, state))| *state == MemberState::Up) {
+            let is_new = self.known.insert(name.clone());
+            let returned = self.names.iter().position(|missing| missing == name);
+            if let Some(index) = returned.or((is_new && !self.names.is_empty()).then_some(0)) {
+                self.names.remove(index);
+            }
+        }
+    }
+
+    /// Their names, the longest missing first.
+    pub(super) fn names(&self) -> &[NodeName] {
+        &self.names
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::ids::Incarnation;
+
+    /// The missing nodes after a story. In each of its moments, a letter is a node that is `up`; one that joins has a
+    /// `+` behind it, and one that leaves a `-`.
+    fn missing(timeline: &[&str]) -> String {
+        let (mut missing, mut before) = (MissingNodes::default(), MemberStates::new());
+        for step in timeline {
+            let mut now = MemberStates::new();
+            for (index, letter) in step.char_indices().filter(|(_, letter)| letter.is_alphabetic())
+            {
+                let state = match step.as_bytes().get(index + 1) {
+                    Some(b'+') => MemberState::Joining,
+                    Some(b'-') => MemberState::Leaving,
+                    _ => MemberState::Up,
+                };
+                let name = letter.to_string().parse().expect("a name");
+                now.insert(name, (Incarnation(1), state));
+            }
+            missing.observe(&before, &now);
+            before = now;
+        }
+        missing.names().iter().map(NodeName::as_str).collect()
+    }
+
+    #[test]
+    fn a_node_that_disappeared_is_missing_until_it_is_up_again() {
+        assert_eq!(missing(&["abc", "ab"]), "c");
+        assert_eq!(missing(&["abc", "ab", "abc+", "ab"]), "c", "it fails at each start");
+        assert_eq!(missing(&["abc", "ab", "abc+", "abc"]), "");
+        assert_eq!(missing(&["abc", "abc+"]), "c", "nobody noticed that it was away");
+    }
+
+    #[test]
+    fn a_node_that_left_is_not_missing() {
+        assert_eq!(missing(&["abc", "abc-", "ab", "ab-", "a"]), "");
+    }
+
+    #[test]
+    fn only_a_new_node_replaces_a_missing_one() {
+        assert_eq!(missing(&["abcd", "a", "abe"]), "d", "b is back, and e is new");
+        assert_eq!(missing(&["abc", "ab", "ab-", "a", "ab+", "ab"]), "c", "b was only restarted");
+        assert_eq!(missing(&["abc", "ab", "abd+", "abd"]), "");
+    }
+}

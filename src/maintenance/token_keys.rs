@@ -1,0 +1,237 @@
+//! The keys of tokens: those of the configuration, and those that another server publishes as a JWKS. A task
+//! fetches these again and again, so that no client ever waits for that server. A node that starts while the server
+//! can't be reached gets the keys from another node.
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use arc_swap::ArcSwapOption;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::fetch::fetch;
+use crate::api::NodeContext;
+use crate::api::cluster_query::{ClusterQuery, QueryTarget};
+use crate::config::secret::masked_url;
+use crate::config::{Config, SecretString};
+use crate::gateway::token::{Key, KeySet, TokenVerifier};
+use crate::tasks;
+
+mod fetch;
+
+/// Pause between two fetches if nothing else asks for one. A key that its server withdraws counts for so long.
+const FETCH_INTERVAL: Duration = Duration::from_secs(600);
+/// The same after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Shortest pause between two fetches: clients can name any key.
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(3);
+
+/// With no answer after this time, the address counts as unreachable. Clients whose token has ended send the next one
+/// again within 30 s, and should find it so.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
+/// How long a node without any key says that it isn't ready. If no node of a cluster has a key, the cluster must begin
+/// without: its server API works, and clients are told to try again.
+const KEYLESS_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The keys of `token.jwks_url`, if there is one.
+#[derive(Default)]
+pub(crate) struct JwksKeys {
+    current: ArcSwapOption<JwksFetcher>,
+    peers: PeerAccess,
+}
+
+/// The way to other nodes, which may have the keys. It holds none of the parts of this node.
+type PeerAccess = Arc<OnceLock<Weak<dyn NodeContext>>>;
+
+/// The keys of one address, kept fresh as long as this exists.
+#[derive(Debug)]
+pub(crate) struct JwksFetcher {
+    url: String,
+    pub(crate) keys: KeySet,
+    /// Whether no other key lets clients in.
+    is_only_source: bool,
+    started_at: Instant,
+    task: AbortHandle,
+}
+
+/// Keys that one node tells another.
+#[derive(Serialize, Deserialize)]
+struct SharedJwks {
+    url: String,
+    jwks: String,
+}
+
+impl JwksKeys {
+    /// The keys for a configuration: the present ones if their address stays, else new ones that are being
+    /// fetched. Nothing changes before [`JwksKeys::set`].
+    pub(crate) fn prepare(&self, config: &Config) -> Option<Arc<JwksFetcher>> {
+        let url = config.token.jwks_url.as_ref()?;
+        let current = self.current.load_full().filter(|fetcher| fetcher.url == *url);
+        let has_connection_key = config.token.keys.iter().any(|key| key.purpose.is_none());
+        let is_only_source =
+            config.token.hmac_secret.is_none() && !has_connection_key && !config.dev;
+        let start =
+            || Arc::new(JwksFetcher::start(url.clone(), is_only_source, self.peers.clone()));
+        Some(current.unwrap_or_else(start))
+    }
+
+    /// Lets the node ask others for the keys that it can't fetch.
+    pub(crate) fn set_peers(&self, peers: &Arc<dyn NodeContext>) {
+        let _first = self.peers.set(Arc::downgrade(peers));
+    }
+
+    /// The keys in JSON, for another node; `null` if there are none.
+    pub(crate) fn to_json(&self) -> serde_json::Result<Vec<u8>> {
+        let current = self.current.load();
+        let shared = current.as_ref().and_then(|current| {
+            Some(SharedJwks { url: current.url.clone(), jwks: current.keys.jwks()? })
+        });
+        serde_json::to_vec(&shared)
+    }
+
+    /// The reason why no client could connect, as long as the node shouldn't get any because of it.
+    pub(crate) fn not_ready_reason(&self) -> Option<String> {
+        let current = self.current.load_full()?;
+        let has_no_keys = current.is_only_source && !current.keys.is_loaded();
+        let waits = has_no_keys && current.started_at.elapsed() < KEYLESS_TIMEOUT;
+        waits.then(|| {
+            format!(
+                "has no key for tokens yet, because `token.jwks_url` ({}) hasn't answered",
+                masked_url(&current.url)
+            )
+        })
+    }
+
+    /// The keys that are in use.
+    pub(crate) fn keys(&self) -> Option<KeySet> {
+        self.current.load().as_ref().map(|fetcher| fetcher.keys.clone())
+    }
+
+    /// Ends what was fetched before, unless it is the same.
+    pub(crate) fn set(&self, next: Option<Arc<JwksFetcher>>) {
+        self.current.store(next);
+    }
+}
+
+impl JwksFetcher {
+    fn start(url: String, is_only_source: bool, peers: PeerAccess) -> Self {
+        let keys = KeySet::default();
+        let task = tasks::spawn_background(
+            "keys of tokens",
+            refresh_loop(url.clone(), keys.clone(), peers),
+        );
+        let task = task.abort_handle();
+        Self { url, keys, is_only_source, started_at: Instant::now(), task }
+    }
+}
+
+impl Drop for JwksFetcher {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Fetches the keys when their time has come, or when a token names one that isn't there. If the address can't be
+/// reached, the keys stay.
+async fn refresh_loop(url: String, keys: KeySet, peers: PeerAccess) {
+    let (mut logged_failure, masked) = (None, masked_url(&url));
+    loop {
+        let refreshing = refresh(&url, &keys);
+        tokio::pin!(refreshing);
+        let result = match timeout(UNREACHABLE_AFTER, &mut refreshing).await {
+            Ok(result) => result,
+            Err(_) => {
+                keys.record_failure();
+                refreshing.await
+            }
+        };
+        let failure = result.err().map(|error| format!("{error:#}"));
+        if failure.is_some() {
+            keys.record_failure();
+            let peers = peers.get().and_then(Weak::upgrade);
+            if let Some(peers) = peers.filter(|_| !keys.is_loaded()) {
+                fetch_from_peers(&url, &keys, &*peers).await;
+            }
+        }
+        let delay = match failure.is_some() {
+            true if !keys.is_loaded() => FETCH_INTERVAL_MIN,
+            true => RETRY_INTERVAL,
+            false => FETCH_INTERVAL,
+        };
+        if failure != logged_failure {
+            match &failure {
+                Some(error) => tracing::warn!(url = masked, error, "token_keys.not_fetched"),
+                None => tracing::info!(url = masked, "token_keys.fetched_again"),
+            }
+        }
+        logged_failure = failure;
+        sleep(FETCH_INTERVAL_MIN).await;
+        tokio::select! {
+            () = sleep(delay - FETCH_INTERVAL_MIN) => {}
+            () = keys.refresh_requested() => {}
+        }
+    }
+}
+
+/// Takes the keys of another node that could still fetch them.
+async fn fetch_from_peers(url: &str, keys: &KeySet, peers: &dyn NodeContext) {
+    let responses = peers.query(ClusterQuery::TokenKeys, QueryTarget::All).await;
+    for (node, response) in responses.responses {
+        let shared = serde_json::from_slice::<Option<SharedJwks>>(&response).ok().flatten();
+        let Some(shared) = shared.filter(|shared| shared.url == url) else { continue };
+        if keys.update_from_peer(&shared.jwks).is_ok() {
+            tracing::info!(url = masked_url(url), %node, "token_keys.learned");
+            return;
+        }
+    }
+}
+
+async fn refresh(url: &str, keys: &KeySet) -> anyhow::Result<usize> {
+    let (requested, url) = (keys.take_requested(), url.to_owned());
+    let (sender, receiver) = oneshot::channel();
+    // The end of the node doesn't wait for a thread of its own, as it would for one of the runtime.
+    tasks::spawn_optional_thread("token-keys", move || drop(sender.send(fetch(&url))))?;
+    let jwks = receiver.await.context("the thread that fetches failed")??;
+    Ok(keys.update(&jwks, requested)?)
+}
+
+/// The verifier for the tokens of a configuration, except those signed with `token.hmac_secret`.
+pub(crate) fn verifier(config: &Config, fetched: Option<KeySet>) -> anyhow::Result<TokenVerifier> {
+    let token = &config.token;
+    let keys = token.keys.iter().enumerate().map(|(index, key)| {
+        let text = key.key.as_ref().map_or("", SecretString::expose);
+        let parsed = Key::parse(key.id.as_deref(), key.algorithm, text);
+        let parsed = parsed.map(|parsed| parsed.with_purpose(key.purpose));
+        parsed.with_context(|| {
+            let file = key.file.as_ref().map(|file| format!(" ({})", file.display()));
+            format!("`token.keys`: key {}{}", index + 1, file.unwrap_or_default())
+        })
+    });
+    Ok(TokenVerifier {
+        keys: keys.collect::<anyhow::Result<_>>()?,
+        jwks: fetched,
+        audience: token.audience.clone(),
+        issuer: token.issuer.clone(),
+        private_prefix: config.private_prefix().map(str::to_owned),
+        requires_user: !config.client.allow_anonymous && !config.dev,
+    })
+}
+
+/// The verifier that a node of this configuration would have, with all keys. Fetches the published ones once.
+pub fn token_verifier(config: &Config) -> anyhow::Result<TokenVerifier> {
+    let fetched = config.token.jwks_url.as_ref().map(|url| {
+        let keys = KeySet::default();
+        keys.update(&fetch(url)?, Default::default()).with_context(|| masked_url(url))?;
+        anyhow::Ok(keys)
+    });
+    let mut verifier = verifier(config, fetched.transpose()?)?;
+    if let Some(secret) = &config.token.hmac_secret {
+        verifier.keys.insert(0, Key::hs256(secret.expose().as_bytes()));
+    }
+    Ok(verifier)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,220 @@
+//! Decides whose process is gone. Pure; the roster calls it. When a connection to a member has
+//! ended, this node tries the member's port. The member is dead if no process or another one is
+//! there *and* its link is silent. Gossip calls the dead live for a while; the verdict outweighs
+//! that. A new link to the member, or a proof from it, withdraws the verdict.
+use std::collections::BTreeMap;
+
+use super::config::FailureDetector;
+use super::liveness::MEMBERS_MAX;
+use crate::protocol::ids::{Incarnation, NodeId};
+use crate::protocol::reachability::{PortStatus, ProbeResult};
+use crate::protocol::time::Millis;
+
+/// Minimum time for which a verdict stands.
+pub const TTL_MS_MIN: u64 = 5_000;
+
+/// The verdicts that stand: each says that a node is dead.
+#[derive(Clone, Debug)]
+pub struct ConfirmedDeaths {
+    ttl_ms: u64,
+    dead: BTreeMap<Incarnation, ConfirmedDeath>,
+}
+
+#[derive(Clone, Debug)]
+struct ConfirmedDeath {
+    node: NodeId,
+    confirmed_at: Millis,
+    /// Whether its link was seen down since then: a link that works after that is a new one.
+    link_was_down: bool,
+}
+
+impl ConfirmedDeaths {
+    /// Starts without verdicts. A verdict stands for twice the time after which the slowest node
+    /// stops calling a dead one live.
+    pub fn new(detector: &FailureDetector) -> Self {
+        let detection_time = detector.gossip_interval.mul_f64(detector.phi_threshold.max(1.0))
+            + detector.suspicion_timeout;
+        let ttl_ms = (2 * detection_time).as_millis() as u64;
+        Self { ttl_ms: ttl_ms.max(TTL_MS_MIN), dead: BTreeMap::new() }
+    }
+
+    /// Takes a finding. A `stalled` process believes no death: perhaps it only missed the answer itself.
+    pub fn handle_probe_result(&mut self, now: Millis, stalled: bool, result: &ProbeResult) {
+        let node = &result.node;
+        if result.port == PortStatus::Open(node.incarnation) {
+            self.dead.remove(&node.incarnation);
+        } else if confirms_death(result) && !stalled {
+            let decision =
+                ConfirmedDeath { node: node.clone(), confirmed_at: now, link_was_down: false };
+            self.dead.entry(node.incarnation).or_insert(decision);
+            self.evict_oldest();
+        }
+    }
+
+    /// Takes the peers with a working link now. Withdraws verdicts against those with a new link,
+    /// and drops old ones.
+    pub fn observe(&mut self, now: Millis, linked: &[NodeId]) {
+        let ttl_ms = self.ttl_ms;
+        self.dead.retain(|_, decision| {
+            let is_linked = linked.contains(&decision.node);
+            let has_new_link = is_linked && decision.link_was_down;
+            decision.link_was_down |= !is_linked;
+            !has_new_link && now.since(decision.confirmed_at) < ttl_ms
+        });
+    }
+
+    /// Whether a verdict stands against this incarnation.
+    pub fn is_dead(&self, node: Incarnation) -> bool {
+        self.dead.contains_key(&node)
+    }
+
+    /// The nodes that verdicts call dead.
+    pub fn dead(&self) -> Vec<NodeId> {
+        self.dead.values().map(|decision| decision.node.clone()).collect()
+    }
+
+    fn evict_oldest(&mut self) {
+        while self.dead.len() > MEMBERS_MAX {
+            let oldest = self.dead.iter().min_by_key(|(_, decision)| decision.confirmed_at);
+            let Some((&oldest, _)) = oldest else { return };
+            self.dead.remove(&oldest);
+        }
+    }
+}
+
+/// Whether the peer's process is gone.
+fn confirms_death(result: &ProbeResult) -> bool {
+    let gone = match result.port {
+        PortStatus::Refused => true,
+        PortStatus::Open(incarnation) => incarnation != result.node.incarnation,
+        PortStatus::Unknown => false,
+    };
+    gone && !result.link_responds
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::tests::live_member;
+
+    fn no_deaths() -> ConfirmedDeaths {
+        ConfirmedDeaths::new(&FailureDetector::default())
+    }
+
+    fn bob() -> NodeId {
+        live_member("bob", 7).id
+    }
+
+    fn probe_of_bob(port: PortStatus) -> ProbeResult {
+        ProbeResult { node: bob(), port, link_responds: false }
+    }
+
+    /// Verdicts with one against Bob, whose broken link is still listed.
+    fn with_bob_dead() -> ConfirmedDeaths {
+        let mut deaths = no_deaths();
+        deaths.handle_probe_result(Millis(0), false, &probe_of_bob(PortStatus::Refused));
+        deaths.observe(Millis(0), &[bob()]);
+        assert_eq!(deaths.dead(), [bob()]);
+        deaths
+    }
+
+    #[test]
+    fn a_refused_connection_and_a_silent_link_confirm_a_death() {
+        assert!(with_bob_dead().is_dead(bob().incarnation));
+    }
+
+    #[test]
+    fn another_process_at_the_address_confirms_the_death_of_the_first() {
+        let mut deaths = no_deaths();
+        deaths.handle_probe_result(
+            Millis(0),
+            false,
+            &probe_of_bob(PortStatus::Open(Incarnation(8))),
+        );
+        assert!(deaths.is_dead(Incarnation(7)) && !deaths.is_dead(Incarnation(8)));
+    }
+
+    #[test]
+    fn a_responsive_link_overrides_a_refused_connection() {
+        for port in [PortStatus::Refused, PortStatus::Open(Incarnation(8))] {
+            let mut deaths = no_deaths();
+            deaths.handle_probe_result(
+                Millis(0),
+                false,
+                &ProbeResult { link_responds: true, ..probe_of_bob(port) },
+            );
+            assert_eq!(deaths.dead(), []);
+        }
+    }
+
+    #[test]
+    fn the_same_process_or_an_unknown_status_confirms_no_death() {
+        for port in [PortStatus::Open(Incarnation(7)), PortStatus::Unknown] {
+            let mut deaths = no_deaths();
+            deaths.handle_probe_result(Millis(0), false, &probe_of_bob(port));
+            assert_eq!(deaths.dead(), []);
+        }
+    }
+
+    #[test]
+    fn a_stalled_process_confirms_no_death_but_accepts_a_successful_probe() {
+        let mut deaths = no_deaths();
+        deaths.handle_probe_result(Millis(0), true, &probe_of_bob(PortStatus::Refused));
+        assert_eq!(deaths.dead(), []);
+        let mut deaths = with_bob_dead();
+        deaths.handle_probe_result(
+            Millis(0),
+            true,
+            &probe_of_bob(PortStatus::Open(Incarnation(7))),
+        );
+        assert_eq!(deaths.dead(), []);
+    }
+
+    #[test]
+    fn a_confirmation_outlasts_the_gossip_detection_time_and_then_expires() {
+        let mut deaths = with_bob_dead();
+        deaths.observe(Millis(TTL_MS_MIN - 1), &[]);
+        assert_eq!(deaths.dead(), [bob()]);
+        deaths.observe(Millis(TTL_MS_MIN), &[]);
+        assert_eq!(deaths.dead(), []);
+
+        let seconds = std::time::Duration::from_secs;
+        let slow = FailureDetector {
+            gossip_interval: seconds(5),
+            suspicion_timeout: seconds(1),
+            ..Default::default()
+        };
+        assert_eq!(ConfirmedDeaths::new(&slow).ttl_ms, 2 * (8 * 5_000 + 1_000));
+    }
+
+    #[test]
+    fn a_repeated_probe_result_does_not_extend_the_ttl() {
+        let mut deaths = with_bob_dead();
+        deaths.handle_probe_result(Millis(4_000), false, &probe_of_bob(PortStatus::Refused));
+        deaths.observe(Millis(TTL_MS_MIN), &[]);
+        assert_eq!(deaths.dead(), []);
+    }
+
+    #[test]
+    fn only_a_new_link_revokes_a_confirmation() {
+        let mut deaths = with_bob_dead();
+        deaths.observe(Millis(50), &[bob()]);
+        assert_eq!(deaths.dead(), [bob()], "it is the old link, which isn't known to be broken");
+        deaths.observe(Millis(100), &[live_member("bob", 8).id]);
+        assert_eq!(deaths.dead(), [bob()], "it is another incarnation's");
+        deaths.observe(Millis(150), &[bob()]);
+        assert_eq!(deaths.dead(), []);
+    }
+
+    #[test]
+    fn confirmations_are_bounded_and_the_oldest_is_evicted() {
+        let mut deaths = no_deaths();
+        for number in 0..=MEMBERS_MAX as u64 {
+            let node = live_member("n", u128::from(number)).id;
+            let result = ProbeResult { node, ..probe_of_bob(PortStatus::Refused) };
+            deaths.handle_probe_result(Millis(number), false, &result);
+        }
+        assert_eq!(deaths.dead().len(), MEMBERS_MAX);
+        assert!(!deaths.is_dead(Incarnation(0)) && deaths.is_dead(Incarnation(1)));
+    }
+}

@@ -1,0 +1,223 @@
+//! The place of a node in its cluster: how it joins the others, and what it does to serve beside them, or alone.
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::sync::{mpsc, watch};
+
+use super::Node;
+use super::credentials::load_credentials;
+use super::environment::MeshSockets;
+use super::settings::degraded_policy;
+use super::task_set::TaskSet;
+use super::wiring::SharedHandles;
+use crate::config::Config;
+use crate::delivery::event::Event;
+use crate::gateway::socket::Listener;
+use crate::maintenance::cluster_state_task::{ClusterStateTask, log_serving};
+use crate::maintenance::join::go_up;
+use crate::maintenance::persistence::LoadedData;
+use crate::maintenance::rebalance::RebalanceTask;
+use crate::maintenance::recovery::sync_cluster_age;
+use crate::membership::{ClusterStateBuilder, Membership, MembershipConfig};
+use crate::ownership::placement::Placement;
+use crate::ownership::serving::{Serving, ServingGate};
+use crate::ownership::state::ClusterState;
+use crate::ownership::view::{Member, View};
+use crate::peers::{DirectLinkConfig, GossipQueues, PeerEvent, Peers, PeersConfig};
+use crate::protocol::ids::NodeId;
+
+/// A silent link is lost after so many rounds of gossip: about when gossip takes a silent node for dead. So where gossip
+/// is set to be rare, as in large clusters, signs of life are rare, too.
+const IDLE_ROUNDS: u32 = 10;
+/// Bounds of that time.
+const IDLE_MIN: Duration = Duration::from_secs(1);
+const IDLE_MAX: Duration = Duration::from_secs(8);
+
+/// Maximum number of batches of frames that wait for the engine. If it is reached, a link waits,
+/// which slows the peer that sends.
+const PEER_EVENTS_LEN: usize = 1_024;
+
+/// The facts that a node tells others of itself, beside its configuration.
+pub(super) struct LocalMember {
+    /// The address at which PHP workers of GatewayWorker reach it, if it serves them.
+    pub(super) gatewayworker: Option<SocketAddrV4>,
+    /// The shortcuts for that.
+    pub(super) direct_links: Option<DirectLinkConfig>,
+    /// `HOST:PORT` at which clients of Redis reach it, if it serves them.
+    pub(super) redis: Option<String>,
+    /// Whether it has data of an earlier start.
+    pub(super) is_recovering: bool,
+}
+
+/// The links to the other nodes, and the list of them.
+type JoinedMesh = (Peers, Membership);
+
+/// Links this node with others, if there is a mesh, and returns what they send to its cores.
+pub(super) fn join(
+    shared: &SharedHandles,
+    local_member: LocalMember,
+    mesh: Option<MeshSockets>,
+    tasks: &mut TaskSet,
+) -> anyhow::Result<(Option<JoinedMesh>, mpsc::Receiver<PeerEvent>)> {
+    let (events, events_rx) = mpsc::channel(PEER_EVENTS_LEN);
+    let Some(mesh) = mesh else { return Ok((None, events_rx)) };
+    let SharedHandles { config, id, client_url, .. } = shared;
+    let peers_config = PeersConfig {
+        node: id.clone(),
+        cluster: config.cluster.clone(),
+        slots: config.slots,
+        copies: config.copies,
+        versions: mesh.versions.clone(),
+        advertise: mesh.advertise,
+        url: Some(client_url.clone()),
+        credentials: load_credentials(config)?,
+        idle_timeout: (IDLE_ROUNDS * config.gossip_interval).clamp(IDLE_MIN, IDLE_MAX),
+    };
+    let bound = mesh.socket.local_addr()?;
+    let (peers, GossipQueues { outgoing, incoming }) =
+        Peers::start(peers_config, mesh.socket, mesh.runtime, events)?;
+    let certificate_watcher = super::certificates::watch_files(config.tls.clone(), peers.clone());
+    tasks.spawn_background("certificate", certificate_watcher);
+    // Time since 1970: a later start of the same name has a later time.
+    let generation = (shared.clocks.wall)().as_micros() as u64;
+    let mut membership = MembershipConfig::new(id.clone(), generation, mesh.advertise);
+    membership.cluster = config.cluster.clone();
+    membership.client_url = client_url.clone();
+    membership.own_addresses = vec![bound];
+    membership.seeds = config.join.iter().map(ToString::to_string).collect();
+    membership.protocol = u32::from(*mesh.versions.end());
+    membership.copies = config.copies;
+    membership.slots = config.slots;
+    membership.weight = config.weight;
+    membership.partition = config.partition;
+    membership.gatewayworker = local_member.gatewayworker;
+    membership.redis = local_member.redis;
+    membership.starts_recovering = local_member.is_recovering;
+    membership.detector.gossip_interval = config.gossip_interval;
+    membership.address_lookup.0 = Arc::new(peers.address_lookup());
+    membership.spawner = tasks.spawner.clone();
+    let (linked, linked_rx) = watch::channel(Vec::new());
+    tasks.spawn_critical("list of links", forward_linked_peers(peers.linked(), linked));
+    let probe_results = match mesh.liveness_listener {
+        Some(listener) => peers.start_liveness(listener, local_member.direct_links)?,
+        None => mpsc::channel(1).1,
+    };
+    let membership = Membership::start(membership, outgoing, incoming, linked_rx, probe_results)?;
+    super::bus::connect(&shared.bus, &peers, &membership, tasks);
+    Ok((Some((peers, membership)), events_rx))
+}
+
+async fn forward_linked_peers(
+    mut from: watch::Receiver<Arc<[NodeId]>>,
+    to: watch::Sender<Vec<NodeId>>,
+) {
+    loop {
+        let linked = from.borrow_and_update().to_vec();
+        to.send_replace(linked);
+        if from.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Lets the cores own slots, as the others do. Before, the node takes back what its disk kept.
+pub(super) async fn start_serving<L: Listener>(
+    shared: &SharedHandles,
+    node: &mut Node<L>,
+    loaded_data: Option<LoadedData>,
+) -> anyhow::Result<()> {
+    let (data, node_context) = (node.data.clone(), node.context.clone());
+    let Some((membership, peers)) = node.membership.as_ref().zip(node.peers.clone()) else {
+        return serve_standalone(shared, node, loaded_data).await;
+    };
+    match data.clone().zip(loaded_data) {
+        Some((data, loaded_data)) => {
+            let (set_state, snapshots) = (membership.state_setter(), membership.snapshots());
+            let node_context = node_context.clone();
+            node.tasks.spawn_critical("data", async move {
+                set_state(data.restore(loaded_data, node_context.clone()).await);
+                data.journal(node_context, Some(snapshots)).await;
+            });
+        }
+        None => node.tasks.spawn_background(
+            "age",
+            sync_cluster_age(node_context.clone(), shared.cluster_clock.clone()),
+        ),
+    }
+    let SharedHandles {
+        config,
+        engine,
+        notifications,
+        status,
+        cluster_state,
+        stable_membership: stable,
+        ..
+    } = shared;
+    let builder = ClusterStateBuilder::new(config.slots, ServingGate::new(degraded_policy(config)));
+    let task = ClusterStateTask::new(
+        (builder, stable.clone()),
+        engine.clone(),
+        peers,
+        (cluster_state.clone(), status.clone()),
+        notifications.clone(),
+        shared.clocks.monotonic,
+    );
+    node.tasks.spawn_critical("outlook", task.run(membership.snapshots(), shared.outage.clone()));
+    let (stats, moves) = (node.gateway.stats(), node.gateway.rebalancer());
+    let rebalancer = RebalanceTask::new(node_context.clone(), stats, moves, membership.snapshots());
+    node.tasks.spawn_critical("even out", rebalancer.run());
+    let disk_ready = async move {
+        if let Some(disk) = data {
+            disk.wait_until_may_go_up(node_context).await;
+        }
+    };
+    let (state, progress) = (membership.state(), node.progress.clone());
+    node.tasks
+        .spawn_background("turn up", go_up(state, progress, disk_ready, membership.state_setter()));
+    Ok(())
+}
+
+async fn serve_standalone<L: Listener>(
+    shared: &SharedHandles,
+    node: &mut Node<L>,
+    loaded_data: Option<LoadedData>,
+) -> anyhow::Result<()> {
+    if let Some((data, loaded_data)) = node.data.clone().zip(loaded_data) {
+        data.restore(loaded_data, node.context.clone()).await;
+        node.tasks.spawn_critical("data", data.journal(node.context.clone(), None));
+    }
+    let cluster_state = Arc::new(standalone_cluster_state(&shared.id, &shared.config));
+    log_serving(cluster_state.serving);
+    shared.cluster_state.store(cluster_state.clone());
+    shared
+        .engine
+        .push(Event::ClusterState(cluster_state))
+        .await
+        .context("the engine has just started")
+}
+
+/// The outlook of a node without a mesh.
+fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
+    let view = View::new([Member { id: id.clone(), weight: config.weight }]);
+    let placement = Arc::new(Placement::compute(&view, config.slots));
+    let planned = placement.clone();
+    let serving = if config.copies > 1 { Serving::Standalone } else { Serving::Full };
+    let live = [id.incarnation].into();
+    let copies = config.copies;
+    ClusterState {
+        view,
+        placement,
+        planned,
+        joining: vec![],
+        live,
+        copies,
+        serving,
+        has_older_nodes: false,
+        names: [(id.incarnation, id.name.clone())].into(),
+        dead: vec![],
+        memberships: None,
+        absent: Vec::new(),
+    }
+}

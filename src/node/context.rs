@@ -1,0 +1,451 @@
+//! The facts about this node and its cluster that the API tells. Other nodes are asked over the links.
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use async_trait::async_trait;
+use bytes::Bytes;
+use prometheus_client::registry::Registry;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::metrics::NodeMetrics;
+use super::query_handler::QueryHandler;
+use super::self_check::SelfCheck;
+use super::wiring::SharedHandles;
+use crate::api::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
+use crate::api::{
+    DrainState, KeyPlacement, MissingSlots, NodeContext, NodeRef, NodeReport, NodeState,
+};
+use crate::data_dir::cluster_clock::ClusterClock;
+use crate::data_dir::health::DiskHealth;
+use crate::delivery::event::StateMachineStatus;
+use crate::gateway::GatewayStats;
+use crate::maintenance::event_log::EventLog;
+use crate::maintenance::readiness;
+use crate::membership::{MemberState, Snapshot};
+use crate::memory::{Headroom, MemoryBudget};
+use crate::ownership::state::ClusterState;
+use crate::peers::{LinkStatus, Peers};
+use crate::protocol::ids::{Incarnation, NodeId, NodeName, Slot};
+use crate::protocol::peer::{Lane, PeerFrame};
+use crate::tasks::{self, lock};
+use crate::traces::Tracer;
+
+/// How long other nodes may take to send their reports.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of questions to the cluster that wait for answers at the same time.
+const PENDING_QUERIES_MAX: usize = 64;
+
+/// See the module.
+pub(super) struct LocalNodeContext {
+    id: NodeId,
+    client_url: String,
+    slots: u16,
+    started_at: Instant,
+    peers: Option<Peers>,
+    snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
+    cluster_state: Arc<ArcSwap<ClusterState>>,
+    status: Arc<ArcSwap<StateMachineStatus>>,
+    gateway_stats: OnceLock<Arc<GatewayStats>>,
+    pending_queries: Arc<PendingQueries>,
+    registry: Arc<OnceLock<Arc<Registry>>>,
+    registry_builder: Mutex<Registry>,
+    was_ready: AtomicBool,
+    drain_state: DrainState,
+    /// The age of the cluster.
+    cluster_clock: Arc<ClusterClock>,
+    /// How the disk keeps up, if this node has one.
+    disk_health: Option<Arc<DiskHealth>>,
+    self_check: Arc<SelfCheck>,
+    tracer: Tracer,
+    query_handler: OnceLock<Arc<QueryHandler>>,
+}
+
+/// Questions about other nodes that wait for answers.
+#[derive(Default)]
+pub(super) struct PendingQueries {
+    senders: Mutex<BTreeMap<u64, mpsc::Sender<(Incarnation, Bytes)>>>,
+}
+
+impl PendingQueries {
+    /// Hands an answer to the caller that asked for it.
+    pub(super) fn complete(&self, from: Incarnation, query_id: u64, report: Bytes) {
+        if let Some(requester) = lock(&self.senders).get(&query_id) {
+            // The queue has room for one answer from each node. If it is full, this answer is one too many.
+            let _surplus = requester.try_send((from, report));
+        }
+    }
+
+    fn register(
+        &self,
+        nodes: usize,
+    ) -> Option<(QueryGuard<'_>, mpsc::Receiver<(Incarnation, Bytes)>)> {
+        let mut senders = lock(&self.senders);
+        if senders.len() >= PENDING_QUERIES_MAX {
+            return None;
+        }
+        let query_id = rand::random();
+        let (requester, responses) = mpsc::channel(nodes.max(1));
+        senders.insert(query_id, requester);
+        Some((QueryGuard { queries: self, id: query_id }, responses))
+    }
+}
+
+/// A question that waits for answers. The caller may go away at any time.
+struct QueryGuard<'a> {
+    queries: &'a PendingQueries,
+    id: u64,
+}
+
+impl Drop for QueryGuard<'_> {
+    fn drop(&mut self) {
+        lock(&self.queries.senders).remove(&self.id);
+    }
+}
+
+impl LocalNodeContext {
+    /// `mesh`: the links to other nodes and the list of them, if there is a mesh. `disk`: how it keeps up.
+    pub(super) fn new(
+        shared: &SharedHandles,
+        mesh: Option<(Peers, watch::Receiver<Arc<Snapshot>>)>,
+        pending_queries: Arc<PendingQueries>,
+        disk: Option<Arc<DiskHealth>>,
+        self_check: Arc<SelfCheck>,
+    ) -> Self {
+        let (peers, snapshots) = mesh.unzip();
+        Self {
+            id: shared.id.clone(),
+            client_url: shared.client_url.clone(),
+            slots: shared.config.slots,
+            started_at: Instant::now(),
+            peers,
+            snapshots,
+            cluster_state: shared.cluster_state.clone(),
+            status: shared.status.clone(),
+            gateway_stats: OnceLock::new(),
+            pending_queries,
+            registry: Arc::default(),
+            registry_builder: Mutex::default(),
+            was_ready: AtomicBool::new(false),
+            drain_state: DrainState::default(),
+            cluster_clock: shared.cluster_clock.clone(),
+            disk_health: disk,
+            self_check,
+            tracer: shared.tracer.clone(),
+            query_handler: OnceLock::new(),
+        }
+    }
+
+    /// Lets people ask more than the report; called once the gateway has started.
+    pub(super) fn set_query_handler(&self, query_handler: QueryHandler) {
+        let _unset = self.query_handler.set(Arc::new(query_handler));
+    }
+
+    /// The registry, while the parts of the node still register their metrics.
+    pub(super) fn registry_mut(&self) -> anyhow::Result<MutexGuard<'_, Registry>> {
+        anyhow::ensure!(self.registry.get().is_none(), "metrics are registered once, at the start");
+        Ok(lock(&self.registry_builder))
+    }
+
+    /// Ends the registering of metrics; called once the gateway has started.
+    pub(super) fn set_gateway(
+        &self,
+        stats: Arc<GatewayStats>,
+        memory: MemoryBudget,
+        event_log: Arc<EventLog>,
+    ) {
+        let mut registry = std::mem::take(&mut *lock(&self.registry_builder));
+        let (status, cluster_state) = (self.status.clone(), self.cluster_state.clone());
+        let (peers, lost_spans) = (self.peers.clone(), self.tracer.lost());
+        let sources = (memory, event_log);
+        let metrics =
+            NodeMetrics::new(stats.clone(), status, cluster_state, peers, sources, lost_spans);
+        registry.register_collector(Box::new(metrics));
+        // Neither was set before, because `wiring` calls this function only once.
+        let _unset = self.gateway_stats.set(stats);
+        let _unset = self.registry.set(Arc::new(registry));
+    }
+
+    /// Answers a peer: its question, or else with this node's report.
+    pub(super) fn handle_query(&self, to: Incarnation, query_id: u64, query: Option<Bytes>) {
+        let Some(peers) = self.peers.clone() else { return };
+        let send = move |report| {
+            let frame = PeerFrame::Inspected { number: query_id, report };
+            if let Err(error) = peers.send(&[to], Lane::Control, &frame) {
+                tracing::error!(%error, "report.not_sent");
+            }
+        };
+        match (query, self.query_handler.get().cloned()) {
+            // Some answers take a while. A peer has no more than [`PENDING_QUERIES_MAX`] questions at one time.
+            (Some(query), Some(query_handler)) => {
+                tasks::spawn_isolated(async move { send(query_handler.handle(&query).await) });
+            }
+            // The node has just started; the peer counts it as missing.
+            (Some(_), None) => {}
+            (None, _) => match serde_json::to_vec(&self.report()) {
+                Ok(json) => send(json.into()),
+                Err(error) => tracing::error!(%error, "report.not_encoded"),
+            },
+        }
+    }
+
+    fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.snapshots.as_ref().map(|snapshots| snapshots.borrow().clone())
+    }
+
+    fn state(&self) -> NodeState {
+        if self.drain_state.is_announced() {
+            return NodeState::Leaving;
+        }
+        let snapshot = self.snapshot();
+        let me = snapshot.as_ref().and_then(|s| s.me());
+        match (me.map(|me| me.metadata.state), snapshot.is_some()) {
+            (Some(MemberState::Leaving), _) => NodeState::Leaving,
+            (Some(MemberState::Up), _) | (None, false) => NodeState::Up,
+            (Some(MemberState::Recovering | MemberState::Joining), _) | (None, true) => {
+                NodeState::Joining
+            }
+        }
+    }
+
+    async fn fetch_reports(&self, others: &[NodeId]) -> BTreeMap<Incarnation, NodeReport> {
+        let decode = |report: Bytes| match serde_json::from_slice::<NodeReport>(&report) {
+            Ok(mut report) => {
+                self.self_check.stamp_arrival(&mut report);
+                Some(report)
+            }
+            Err(error) => {
+                tracing::debug!(%error, "report.unreadable");
+                None
+            }
+        };
+        self.query_peers(others, |query_id| PeerFrame::Inspect { number: query_id }, decode).await
+    }
+
+    /// Asks other nodes, and returns what has come in time. Each answer is read when it comes.
+    async fn query_peers<T>(
+        &self,
+        others: &[NodeId],
+        query: impl FnOnce(u64) -> PeerFrame,
+        decode: impl Fn(Bytes) -> Option<T>,
+    ) -> BTreeMap<Incarnation, T> {
+        let mut results = BTreeMap::new();
+        let Some(peers) = self.peers.as_ref().filter(|_| !others.is_empty()) else {
+            return results;
+        };
+        let Some((guard, mut responses)) = self.pending_queries.register(others.len()) else {
+            return results;
+        };
+        let to: Vec<Incarnation> = others.iter().map(|other| other.incarnation).collect();
+        if peers.send(&to, Lane::Control, &query(guard.id)).is_ok() {
+            let deadline = Instant::now() + QUERY_TIMEOUT;
+            for _ in others {
+                let response = timeout_at(deadline, responses.recv()).await;
+                let Ok(Some((from, report))) = response else { break };
+                results.extend(decode(report).map(|decode| (from, decode)));
+            }
+        }
+        results
+    }
+
+    /// A sentence about the nodes that this one doesn't reach; `None` if all that it knows of are linked.
+    fn unreachable_nodes_reason(&self) -> Option<String> {
+        let unreachable = self.peers.as_ref()?.dial_failures();
+        let snapshot = self.snapshot()?;
+        let is_waiting = !unreachable.is_empty() || (snapshot.has_seeds && !snapshot.has_link);
+        is_waiting.then(|| {
+            readiness::waiting_reason(&snapshot.seeds, &snapshot.unresolved_seeds, &unreachable)
+        })
+    }
+
+    /// A sentence for each other member that has another view or too few copies. A member that
+    /// doesn't answer has none, and neither has one that can't write to its disk: it says so itself, and may never get
+    /// its copies.
+    async fn peer_not_ready_reasons(&self) -> Vec<String> {
+        let snapshot = self.snapshot();
+        let members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
+        let members = members.filter(|member| member.metadata.headroom != Headroom::DiskFailed);
+        let others = members.map(|member| member.id.clone()).filter(|id| *id != self.id);
+        let reports = self.fetch_reports(&others.collect::<Vec<_>>()).await;
+        let status = self.status.load();
+        let reason = |report| readiness::peer_reason(report, &status);
+        reports.values().filter_map(reason).collect()
+    }
+}
+
+fn round_trip(link: &LinkStatus) -> (NodeName, u64) {
+    (link.id.name.clone(), u64::try_from(link.rtt.as_micros()).unwrap_or(u64::MAX))
+}
+
+#[async_trait]
+impl NodeContext for LocalNodeContext {
+    async fn ready(&self) -> Result<(), Vec<String>> {
+        let mut reasons = Vec::new();
+        match self.state() {
+            NodeState::Up => {}
+            state => reasons.push(format!("{state}")),
+        }
+        let (cluster_state, status) = (self.cluster_state.load(), self.status.load());
+        let linked = self.peers.as_ref().is_none_or(|peers| !peers.links().is_empty());
+        reasons.extend(readiness::reasons(self.id.incarnation, &cluster_state, linked));
+        if !cluster_state.serving.is_allowed() {
+            reasons.extend(self.disk_health.as_ref().and_then(|disk| disk.restore_blocker()));
+            reasons.extend(self.unreachable_nodes_reason());
+        }
+        if !self.was_ready.load(Ordering::Relaxed) {
+            reasons.extend(self.disk_health.as_ref().and_then(|disk| disk.blocking_error()));
+            reasons.extend(readiness::startup_reasons(&status, &cluster_state));
+            reasons.extend(
+                self.query_handler
+                    .get()
+                    .and_then(|query_handler| query_handler.jwks.not_ready_reason()),
+            );
+            if reasons.is_empty() {
+                reasons = self.peer_not_ready_reasons().await;
+            }
+        }
+        if !reasons.is_empty() {
+            return Err(reasons);
+        }
+        self.was_ready.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn report(&self) -> NodeReport {
+        let status = self.status.load();
+        let cluster_state = self.cluster_state.load();
+        let (gateway, query_handler) = (self.gateway_stats.get(), self.query_handler.get());
+        let snapshot = self.snapshot();
+        let links = self.peers.as_ref().map(Peers::links).unwrap_or_default();
+        let mut link_versions = BTreeMap::new();
+        for link in &links {
+            *link_versions.entry(link.version).or_default() += 1;
+        }
+        NodeReport {
+            name: self.id.name.clone(),
+            incarnation: self.id.incarnation,
+            state: self.state(),
+            serving: cluster_state.serving.into(),
+            client_url: self.client_url.clone(),
+            link_address: snapshot.and_then(|s| Some(s.me()?.address.to_string())),
+            slots_owned: status.slots_owned,
+            slots_claiming: status.slots_claiming,
+            copies: Some(status.replication.replication_factor),
+            copies_set: Some(status.replication.configured),
+            slots_under_replicated: status.replication.under_replicated,
+            slots_unrepaired: status.replication.repairable,
+            slots_astray: status.replication.pending_handoff,
+            missing_values: MissingSlots::from_missing(status.missing_values.clone()),
+            changes_uncommitted: status.replication.uncommitted,
+            links: links.len() as u32,
+            link_versions,
+            connections: gateway.map_or(0, |stats| stats.connections.get()),
+            ports: query_handler.map(|it| it.connections_by_protocol()).unwrap_or_default(),
+            users: None,
+            subscriptions: None,
+            channels: Some(status.channels),
+            uptime_s: self.started_at.elapsed().as_secs(),
+            lived_ms: Some(self.cluster_clock.now_ms()),
+            data_behind_s: self.disk_health.as_ref().map(|disk| disk.excess_lag_s()),
+            former_name: self.disk_health.as_ref().and_then(|disk| disk.former_name.clone()),
+            memory_bytes: query_handler.map(|it| it.memory_bytes()),
+            memory_max_bytes: query_handler.map(|it| it.memory.max()),
+            commands_per_s: query_handler.map(|it| it.event_log.message_rates().0),
+            messages_per_s: query_handler.map(|it| it.event_log.message_rates().1),
+            events_noted: query_handler.map(|it| it.event_log.event_count()),
+            missing: query_handler.map(|it| it.event_log.missing()).unwrap_or_default(),
+            round_trips_us: links.iter().map(round_trip).collect(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            view_hash: format!("{:016x}", status.view_hash),
+            checkup: Some(Box::new(self.self_check.report(self.peers.as_ref(), &links))),
+        }
+    }
+
+    async fn cluster(&self) -> Vec<NodeReport> {
+        let snapshot = self.snapshot();
+        let members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
+        let others: Vec<_> = members.filter(|member| member.id != self.id).collect();
+        let ids: Vec<NodeId> = others.iter().map(|member| member.id.clone()).collect();
+        let mut reports = self.fetch_reports(&ids).await;
+        let peer_reports = others.into_iter().map(|member| {
+            let (metadata, address) = (&member.metadata, member.address.to_string());
+            let placeholder = NodeReport {
+                copies_set: Some(metadata.copies.into()),
+                ..NodeReport::unresponsive(
+                    member.id.clone(),
+                    metadata.client_url.clone(),
+                    Some(address),
+                )
+            };
+            reports.remove(&member.id.incarnation).unwrap_or(placeholder)
+        });
+        std::iter::once(self.report()).chain(peer_reports).collect()
+    }
+
+    async fn query(&self, query: ClusterQuery, nodes: QueryTarget) -> QueryResponses {
+        let Some(query_handler) = self.query_handler.get() else {
+            return QueryResponses::default();
+        };
+        let is_target = |id: &NodeId| match &nodes {
+            QueryTarget::All => true,
+            QueryTarget::Only(name) => id.name.as_str() == name,
+        };
+        let json = Bytes::from(serde_json::to_vec(&query).unwrap_or_default());
+        let snapshot = self.snapshot();
+        let members = snapshot.iter().flat_map(|it| &it.members).map(|member| member.id.clone());
+        let others = members.filter(|id| *id != self.id && is_target(id));
+        let others: Vec<NodeId> = others.collect();
+        let frame = |query_id| PeerFrame::AdminQuery { number: query_id, query: json.clone() };
+        let own_response = async {
+            match is_target(&self.id) {
+                true => Some((self.id.name.clone(), query_handler.handle(&json).await)),
+                false => None,
+            }
+        };
+        let (own_response, mut peer_responses) =
+            tokio::join!(own_response, self.query_peers(&others, frame, Some));
+        let mut responses =
+            QueryResponses { responses: own_response.into_iter().collect(), missing: Vec::new() };
+        for NodeId { name, incarnation } in others {
+            match peer_responses.remove(&incarnation) {
+                Some(response) => responses.responses.push((name, response)),
+                None => responses.missing.push(name),
+            }
+        }
+        responses
+    }
+
+    async fn wait_for_events(&self, known_count: u64) {
+        // A node that has just started has news.
+        if let Some(query_handler) = self.query_handler.get() {
+            query_handler.event_log.wait_for_events(known_count).await;
+        }
+    }
+
+    async fn locate(&self, key: &str) -> KeyPlacement {
+        let cluster_state = self.cluster_state.load();
+        let slot = Slot::for_key(key, self.slots);
+        let node = |incarnation: Incarnation| {
+            let members = cluster_state.view.members();
+            let member = members.iter().find(|member| member.id.incarnation == incarnation);
+            member.map(|member| NodeRef::from(member.id.clone()))
+        };
+        let mut nodes = cluster_state.placement.preference_list(slot).filter_map(node);
+        KeyPlacement { slot, owner: nodes.next(), successors: nodes.collect() }
+    }
+
+    fn metrics(&self) -> Arc<Registry> {
+        self.registry.get().cloned().unwrap_or_default()
+    }
+
+    fn drain_state(&self) -> DrainState {
+        self.drain_state.clone()
+    }
+
+    fn tracer(&self) -> Tracer {
+        self.tracer.clone()
+    }
+}

@@ -1,0 +1,199 @@
+//! Waits until the names have addresses from which the address follows that peers are told. Some orchestrators
+//! make a name known only once its process answers. So meanwhile the node says over HTTP that it lives, and
+//! that it isn't ready.
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::routing::get;
+use axum::{Json, Router};
+use hyper::StatusCode;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::advertise::{AddressFamilies, AddressSelector};
+use crate::api::Readiness;
+use crate::config::HostPort;
+use crate::gateway::socket::tls::{Certificate, TlsSocket};
+use crate::membership::seeds::{LOOKUP_TIMEOUT, Resolver, STARTUP_LOOKUP_INTERVAL};
+use crate::tasks;
+
+/// After how many lookups the log is told again that the node waits: about once a minute.
+const LOOKUPS_PER_WARNING: u64 = 60;
+/// Requests that are answered at the same time; others wait.
+const REQUESTS_MAX: usize = 64;
+/// How long a request and its answer may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a failed accept.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Waits until a name has addresses that the socket for peers can use, and returns those.
+pub(super) async fn wait_for_addresses(
+    name: &HostPort,
+    families: AddressFamilies,
+    resolver: &Resolver,
+) -> Vec<SocketAddr> {
+    let mut lookups = 0_u64;
+    loop {
+        let problem = match timeout(LOOKUP_TIMEOUT, resolver(name.to_string())).await {
+            Ok(Ok(resolved)) => {
+                let usable = resolved.iter().filter(|address| families.supports(**address));
+                let usable: Vec<SocketAddr> = usable.copied().collect();
+                if !usable.is_empty() {
+                    return usable;
+                }
+                format!("`mesh_listen` can't use its addresses {resolved:?}")
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no name server answers".to_owned(),
+        };
+        if lookups.is_multiple_of(LOOKUPS_PER_WARNING) {
+            tracing::warn!(%name, %problem, "mesh_advertise.unresolved");
+        }
+        lookups += 1;
+        sleep(STARTUP_LOOKUP_INTERVAL).await;
+    }
+}
+
+/// Waits until a node in `join` has an address, if this machine's own can't be known before.
+pub(super) async fn wait_for_route(
+    bound: SocketAddr,
+    families: AddressFamilies,
+    join: &[HostPort],
+) -> anyhow::Result<()> {
+    for lookups in 0_u64.. {
+        let join = join.to_vec();
+        let selector = spawn_blocking(move || AddressSelector::new(bound, families, &join)).await?;
+        if !selector.needs_resolved_seed() {
+            break;
+        }
+        if lookups.is_multiple_of(LOOKUPS_PER_WARNING) {
+            let problem =
+                "this machine has no route to the network, and no node in `join` has an address";
+            tracing::warn!(problem, "mesh_advertise.unresolved");
+        }
+        sleep(STARTUP_LOOKUP_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Answers requests on a listener, if there is one, until it is dropped. Answers that have begun are completed.
+pub(super) async fn serve_health_checks(
+    listener: Option<&TcpListener>,
+    certificate: Option<&Arc<Certificate>>,
+    reason: &str,
+) -> Infallible {
+    let Some(listener) = listener else { return pending().await };
+    let (routes, permits) = (routes(reason), Arc::new(Semaphore::new(REQUESTS_MAX)));
+    loop {
+        let permit = permits.clone().acquire_owned().await.expect("nobody closes it");
+        match listener.accept().await {
+            Ok((io, _)) => {
+                let (routes, certificate) = (routes.clone(), certificate.cloned());
+                tasks::spawn_isolated(async move {
+                    // A client that is gone or too slow isn't told.
+                    let _result =
+                        timeout(REQUEST_TIMEOUT, serve_connection(io, certificate, routes)).await;
+                    drop(permit);
+                });
+            }
+            Err(_) => sleep(ACCEPT_BACKOFF).await,
+        }
+    }
+}
+
+fn routes(reason: &str) -> Router {
+    let reasons = vec![reason.to_owned()];
+    let not_ready = move || {
+        let reasons = reasons.clone();
+        async { (StatusCode::SERVICE_UNAVAILABLE, Json(Readiness { ready: false, reasons })) }
+    };
+    Router::new().route("/healthz", get("ok\n")).fallback(not_ready)
+}
+
+/// Answers one request. The next one may be for the node itself, so the connection isn't kept.
+async fn serve_connection(
+    io: TcpStream,
+    certificate: Option<Arc<Certificate>>,
+    routes: Router,
+) -> anyhow::Result<()> {
+    let service = TowerToHyperService::new(routes);
+    let mut http = http1::Builder::new();
+    http.keep_alive(false);
+    match certificate {
+        Some(certificate) => {
+            let io = TlsSocket::new(io, certificate.config())?;
+            http.serve_connection(TokioIo::new(io), service).await?;
+        }
+        None => http.serve_connection(TokioIo::new(io), service).await?,
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::net::UdpSocket;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    fn name() -> HostPort {
+        "n1.example:7400".parse().expect("a host")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_is_resolved_until_it_has_a_usable_address() {
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+        let families = AddressFamilies::of(&socket).expect("its families");
+        let lookups = AtomicU32::new(0);
+        let [v4, v6]: [SocketAddr; 2] =
+            ["10.0.0.1:7400", "[fd00::1]:7400"].map(|text| text.parse().expect("an address"));
+        let resolver: Resolver = Arc::new(move |name| {
+            assert_eq!(name, "n1.example:7400");
+            let response = match lookups.fetch_add(1, Ordering::Relaxed) {
+                0 => Err(io::ErrorKind::NotFound.into()),
+                1 => Ok(vec![v6]),
+                _ => Ok(vec![v6, v4]),
+            };
+            Box::pin(async { response })
+        });
+        let started_at = Instant::now();
+        assert_eq!(wait_for_addresses(&name(), families, &resolver).await, [v4]);
+        assert_eq!(started_at.elapsed(), 2 * STARTUP_LOOKUP_INTERVAL);
+    }
+
+    #[tokio::test]
+    async fn a_waiting_node_is_healthy_but_not_ready() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let request_path = async |path: &str| {
+            let mut io = TcpStream::connect(address).await.expect("a listener");
+            let request = format!("GET {path} HTTP/1.1\r\nhost: n1\r\n\r\n");
+            io.write_all(request.as_bytes()).await.expect("a reader");
+            let mut response = String::new();
+            io.read_to_string(&mut response).await.expect("an answer, and its end");
+            response
+        };
+        tokio::select! {
+            never = serve_health_checks(Some(&listener), None, "waits for n1.example") => match never {},
+            () = async {
+                let healthy = request_path("/healthz").await;
+                assert!(healthy.starts_with("HTTP/1.1 200 ") && healthy.ends_with("ok\n"));
+                let not_ready = request_path("/readyz").await;
+                assert!(not_ready.starts_with("HTTP/1.1 503 "), "{not_ready}");
+                assert!(not_ready.contains("waits for n1.example"), "{not_ready}");
+            } => {}
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Post between nodes: brings commands to the node that holds their client's connection, and passes on its
+//! answers. Nodes that serve applications of GatewayWorker also write to each other by it.
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::bus::Bus;
+use crate::gateway::{CommandForwarder, CommandSink, ForwardedCommands};
+use crate::gatewayworker::{EnvelopeHandler, NodeTransport};
+use crate::ownership::state::ClusterState;
+use crate::peers::{Peers, SendOutcome};
+use crate::protocol::ids::Incarnation;
+use crate::protocol::peer::{Lane, PeerFrame};
+use crate::tasks::lock;
+
+/// How long another node may take to answer. It only hands the commands on.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Letters that may wait for answers.
+const PENDING_MAX: usize = 8192;
+
+/// Where letters end.
+pub(super) struct InboundHandlers {
+    /// For clients.
+    pub(super) gateway: CommandSink,
+    /// `None` if this node serves no applications of GatewayWorker.
+    pub(super) gatewayworker: Option<EnvelopeHandler>,
+    /// For messages between processes.
+    pub(super) bus: Bus,
+}
+
+/// See the module.
+pub(super) struct Forwarder {
+    local_node: Incarnation,
+    peers: Option<Peers>,
+    cluster_state: Arc<ArcSwap<ClusterState>>,
+    pending: Mutex<BTreeMap<u64, (Incarnation, oneshot::Sender<bool>)>>,
+}
+
+impl Forwarder {
+    pub(super) fn new(
+        local_node: Incarnation,
+        peers: Option<Peers>,
+        cluster_state: Arc<ArcSwap<ClusterState>>,
+    ) -> Self {
+        Self { local_node, peers, cluster_state, pending: Mutex::default() }
+    }
+
+    /// Waits for the answer to a letter that isn't sent yet; `None` if too many wait.
+    fn register(&self, from: Incarnation) -> Option<(PendingGuard<'_>, oneshot::Receiver<bool>)> {
+        let (request_id, (sender, ack)) = (rand::random(), oneshot::channel());
+        let mut pending = lock(&self.pending);
+        if pending.len() >= PENDING_MAX {
+            return None;
+        }
+        pending.insert(request_id, (from, sender));
+        Some((PendingGuard { forwarder: self, id: request_id }, ack))
+    }
+
+    /// Takes the answer of a node to a letter.
+    pub(super) fn handle_ack(&self, from: Incarnation, request_id: u64, accepted: bool) {
+        let mut pending = lock(&self.pending);
+        if pending.get(&request_id).is_some_and(|(to, _)| *to == from)
+            && let Some((_, sender)) = pending.remove(&request_id)
+        {
+            // An error means that nobody waits any more.
+            let _late = sender.send(accepted);
+        }
+    }
+
+    /// Hands in a letter that another node has brought, and tells that node whether it was taken.
+    pub(super) fn handle_forwarded(
+        &self,
+        from: Incarnation,
+        request_id: u64,
+        forwarded: ForwardedCommands,
+        handlers: &InboundHandlers,
+    ) {
+        let Some(peers) = self.peers.clone() else { return };
+        let send_ack = Box::new(move |accepted| {
+            let frame = PeerFrame::CommandsForwarded { number: request_id, accepted };
+            if let Err(error) = peers.send(&[from], Lane::Data, &frame) {
+                tracing::error!(%error, "frame.not_encoded");
+            }
+        });
+        (handlers.gateway)(forwarded, send_ack);
+    }
+}
+
+/// An answer that a caller waits for. The caller may go away at any time.
+struct PendingGuard<'a> {
+    forwarder: &'a Forwarder,
+    id: u64,
+}
+
+impl Drop for PendingGuard<'_> {
+    fn drop(&mut self) {
+        lock(&self.forwarder.pending).remove(&self.id);
+    }
+}
+
+impl NodeTransport for Forwarder {
+    fn send(&self, to: Incarnation, envelope: Bytes) -> bool {
+        let sent = self.peers.as_ref().map(|peers| {
+            peers.send(&[to], Lane::Data, &PeerFrame::GatewayWorker { packet: envelope })
+        });
+        match sent {
+            Some(Ok(outcomes)) => outcomes.iter().all(was_sent),
+            Some(Err(error)) => {
+                tracing::error!(%error, "frame.not_encoded");
+                false
+            }
+            None => false,
+        }
+    }
+}
+
+fn was_sent(outcome: &SendOutcome) -> bool {
+    matches!(outcome, SendOutcome::Queued | SendOutcome::Relayed)
+}
+
+#[async_trait]
+impl CommandForwarder for Forwarder {
+    fn local_node(&self) -> Incarnation {
+        self.local_node
+    }
+
+    async fn forward(&self, to: Incarnation, forwarded: ForwardedCommands) -> Option<bool> {
+        let cluster_state = self.cluster_state.load_full();
+        let Some(peers) = self.peers.as_ref().filter(|_| cluster_state.is_live(to)) else {
+            return Some(false);
+        };
+        let (guard, ack) = self.register(to)?;
+        let ForwardedCommands { client, session, commands } = forwarded;
+        let frame = PeerFrame::ForwardCommands { number: guard.id, client, session, commands };
+        let sent = peers.send(&[to], Lane::Data, &frame);
+        let sent = sent.is_ok_and(|outcomes| outcomes.iter().all(was_sent));
+        match sent {
+            true => timeout(ACK_TIMEOUT, ack).await.ok().and_then(Result::ok),
+            false => None,
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Answers the questions that people ask about the cluster, for this node and for others that pass them on.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::port_probe::PortProbe;
+use crate::api::cluster_query::{ClusterQuery, FindResponse, SubscribedClient, UserIncident};
+use crate::api::{DrainStage, DrainState, MissingSlots};
+use crate::delivery::event::Event;
+use crate::engine::EngineHandle;
+use crate::gateway::{GatewayStats, SubscriberLister};
+use crate::mailbox::EngineSender;
+use crate::maintenance::event_log::EventLog;
+use crate::maintenance::missing_values;
+use crate::maintenance::stats_collector::StatsCollector;
+use crate::maintenance::token_keys::JwksKeys;
+use crate::memory::{MemoryBudget, MemoryCategory};
+use crate::ports::{PortProtocol, Ports};
+use crate::protocol::channel::Channel;
+use crate::protocol::ids::NodeName;
+
+/// Longest question in bytes: two names, in which each character may be escaped.
+const QUERY_BYTES_MAX: usize = 8 * 1024;
+/// The answer to a question that this version doesn't know.
+const UNKNOWN_QUERY_RESPONSE: &[u8] = b"null";
+
+/// See the module.
+pub(super) struct QueryHandler {
+    pub(super) node: NodeName,
+    pub(super) engine: EngineSender,
+    pub(super) engine_handle: EngineHandle,
+    pub(super) gateway_stats: Arc<GatewayStats>,
+    pub(super) list_subscribers: SubscriberLister,
+    pub(super) port_probe: PortProbe,
+    pub(super) stats_collector: Arc<StatsCollector>,
+    pub(super) event_log: Arc<EventLog>,
+    pub(super) drain_state: DrainState,
+    pub(super) memory: MemoryBudget,
+    pub(super) ports: Ports,
+    pub(super) jwks: Arc<JwksKeys>,
+}
+
+impl QueryHandler {
+    /// Bytes that all parts of the node take.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        MemoryCategory::ALL.iter().map(|part| self.memory.used_by(*part)).sum()
+    }
+
+    /// The connections of processes, by protocol.
+    pub(super) fn connections_by_protocol(&self) -> BTreeMap<String, u64> {
+        let count = |it: PortProtocol| (it.name().to_owned(), self.ports.connection_count(it));
+        self.ports.protocols().map(count).collect()
+    }
+
+    /// This node's own knowledge of a user and a channel.
+    async fn user_diagnostics(&self, user: &str, channel: Option<&str>) -> FindResponse {
+        let incidents =
+            self.gateway_stats.refusals.incidents(user).into_iter().map(|incident| UserIncident {
+                ms_ago: u64::try_from(incident.ago.as_millis()).unwrap_or(u64::MAX),
+                times: incident.times,
+                text: incident.text,
+            });
+        let mut diagnostics =
+            FindResponse { incidents: incidents.collect(), subscribers: Vec::new() };
+        if let Some(channel) = channel.and_then(|channel| Channel::parse(channel).ok()) {
+            let local_subscribers =
+                (self.list_subscribers)(channel).await.into_iter().map(|it| SubscribedClient {
+                    user: it.user.to_string(),
+                    client: it.client.to_string(),
+                    node: self.node.clone(),
+                });
+            diagnostics.subscribers.extend(local_subscribers);
+        }
+        diagnostics
+    }
+
+    /// Lets the slots go on that wait for missing replicas, and returns them. `None` if the cores have ended.
+    async fn give_up_values(&self) -> Option<MissingSlots> {
+        let missing = self
+            .engine_handle
+            .call(|state_machine, _| state_machine.ownership().missing_values())
+            .await?;
+        // Without the event, a claim that begins just now keeps waiting for its answers.
+        let Some(slots) = MissingSlots::from_missing(missing) else {
+            return Some(MissingSlots::default());
+        };
+        self.engine.push(Event::AbandonValues).await.ok()?;
+        missing_values::log_given_up(&slots);
+        Some(slots)
+    }
+
+    /// The answer in JSON to a question in JSON.
+    pub(super) async fn handle(&self, query: &[u8]) -> Bytes {
+        let truncated = query.get(..query.len().min(QUERY_BYTES_MAX));
+        let query = truncated.and_then(|query| serde_json::from_slice(query).ok());
+        let response = match query {
+            Some(ClusterQuery::Survey) => serde_json::to_vec(&*self.stats_collector.stats().await),
+            Some(ClusterQuery::Events) => serde_json::to_vec(&self.event_log.events()),
+            Some(ClusterQuery::About { user, channel }) => {
+                serde_json::to_vec(&self.user_diagnostics(&user, channel.as_deref()).await)
+            }
+            Some(ClusterQuery::Ports) => {
+                serde_json::to_vec(&self.port_probe.unreachable_peers().await)
+            }
+            Some(ClusterQuery::TokenKeys) => self.jwks.to_json(),
+            Some(ClusterQuery::Leave) => {
+                self.drain_state.advance_to(DrainStage::Requested);
+                serde_json::to_vec(&true)
+            }
+            Some(ClusterQuery::GiveUpValues) => serde_json::to_vec(&self.give_up_values().await),
+            None => Ok(UNKNOWN_QUERY_RESPONSE.to_vec()),
+        };
+        response.unwrap_or_else(|_| UNKNOWN_QUERY_RESPONSE.to_vec()).into()
+    }
+}

@@ -1,0 +1,136 @@
+//! Faults of certificates. The node that refuses it has TLS's error. The other node gets an alert,
+//! which is a number, and from Orbweb nodes the error's text, too.
+use std::fmt;
+
+use rustls::AlertDescription;
+use thiserror::Error;
+use x509_parser::time::ASN1Time;
+
+/// Each text continues a sentence about the certificate.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum CertError {
+    /// Its time is over.
+    #[error("expired on {0}")]
+    Expired(Date),
+    /// Its time hasn't come.
+    #[error("is not valid before {0}: compare the clocks of both machines")]
+    NotYetValid(Date),
+    /// One of the two, without the date.
+    #[error("has expired, or is not valid yet")]
+    OutsideValidity,
+    /// No trusted authority has signed it.
+    #[error("comes from an authority that is not in `tls.ca`")]
+    UnknownCa,
+    /// Its extended key usage doesn't allow links.
+    #[error(
+        "lacks an extended key usage: TLS servers, and TLS clients for nodes of older versions"
+    )]
+    KeyUsage,
+    /// Nodes of older versions demand the DNS name [`SERVER_NAME`](super::SERVER_NAME).
+    #[error("lacks the DNS name {}, which nodes of older versions demand", super::SERVER_NAME)]
+    DnsName,
+    /// The other end shows none.
+    #[error("is missing")]
+    Missing,
+}
+
+impl CertError {
+    /// Reads it from a TLS alert and the text that came with it. `None` if the alert isn't about a
+    /// certificate.
+    pub(crate) fn from_alert(alert: AlertDescription, text: &str) -> Option<Self> {
+        let expired = || Some(Self::Expired(date_after(text, "not valid after ")?));
+        let not_yet_valid = || Some(Self::NotYetValid(date_after(text, "not valid before ")?));
+        match alert {
+            AlertDescription::CertificateExpired => {
+                Some(expired().or_else(not_yet_valid).unwrap_or(Self::OutsideValidity))
+            }
+            // A bad signature: two authorities have one name.
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => Some(Self::UnknownCa),
+            AlertDescription::UnsupportedCertificate => Some(Self::KeyUsage),
+            AlertDescription::CertificateRequired => Some(Self::Missing),
+            AlertDescription::BadCertificate if text.contains("not valid for name") => {
+                Some(Self::DnsName)
+            }
+            _ => None,
+        }
+    }
+
+    /// Reads it from an error of this node's own.
+    pub(super) fn from_rustls(error: &rustls::Error) -> Option<Self> {
+        let rustls::Error::InvalidCertificate(cause) = error else { return None };
+        Self::from_alert(cause.clone().into(), &error.to_string())
+    }
+}
+
+/// The date in an error of rustls: seconds since 1970 after a phrase.
+fn date_after(text: &str, phrase: &str) -> Option<Date> {
+    let (_, rest) = text.split_once(phrase)?;
+    let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+    digits.parse().ok().map(Date)
+}
+
+/// A moment in seconds since 1970, shown as people read it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Date(pub u64);
+
+impl fmt::Display for Date {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = i64::try_from(self.0).unwrap_or(i64::MAX);
+        let Ok(time) = ASN1Time::from_timestamp(seconds) else {
+            return f.write_str("a day after the year 9999");
+        };
+        let time = time.to_datetime();
+        write!(f, "{} {:02}:{:02} UTC", time.date(), time.hour(), time.minute())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CertificateError;
+    use rustls::pki_types::{ServerName, UnixTime};
+
+    use super::*;
+
+    fn describe(error: CertificateError) -> Option<String> {
+        CertError::from_rustls(&rustls::Error::InvalidCertificate(error))
+            .map(|cert_error| cert_error.to_string())
+    }
+
+    #[test]
+    fn rustls_errors_become_messages_with_dates() {
+        let at = |seconds| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
+        let (time, earlier) = (at(1_800_000_000), at(1_700_000_000));
+        let name = ServerName::try_from(super::super::SERVER_NAME).unwrap();
+        let cases = [
+            (
+                CertificateError::ExpiredContext { time, not_after: earlier },
+                "expired on 2023-11-14 22:13 UTC",
+            ),
+            (
+                CertificateError::NotValidYetContext { time: earlier, not_before: time },
+                "is not valid before 2027-01-15 08:00 UTC",
+            ),
+            (CertificateError::Expired, "has expired, or is not valid yet"),
+            (CertificateError::UnknownIssuer, "authority"),
+            (CertificateError::InvalidPurpose, "lacks an extended key usage"),
+            (
+                CertificateError::NotValidForNameContext { expected: name, presented: vec![] },
+                "lacks the DNS name node.orbweb.internal",
+            ),
+        ];
+        for (error, expected) in cases {
+            let text = describe(error).unwrap();
+            assert!(text.contains(expected), "{text}");
+        }
+        assert_eq!(describe(CertificateError::BadEncoding), None);
+    }
+
+    #[test]
+    fn a_date_from_an_unauthenticated_peer_may_be_any_number() {
+        let read = |text| CertError::from_alert(AlertDescription::CertificateExpired, text);
+        let far_future = read("not valid after 18446744073709551615").unwrap();
+        assert_eq!(far_future.to_string(), "expired on a day after the year 9999");
+        assert_eq!(read("not valid after 99999999999999999999"), Some(CertError::OutsideValidity));
+        assert_eq!(read("not valid after ever"), Some(CertError::OutsideValidity));
+    }
+}

@@ -1,0 +1,88 @@
+//! Finds out which nodes can't be reached by UDP from a new port. Firewalls may let answers through and no first packet:
+//! then a link works that one node has made, and after an interruption the other one can't make it again. Only people
+//! who look for faults ask for this.
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout_at};
+
+use super::Peers;
+
+/// Packets may be lost, so each node gets so many.
+const ATTEMPTS: usize = 3;
+/// How long each may take to be answered: together less than a caller waits.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(200);
+/// QUIC answers no shorter first packet.
+const PACKET_BYTES: usize = 1200;
+/// A version of QUIC that doesn't exist, and never will. Every node answers with those that it speaks, and keeps nothing.
+const RESERVED_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
+/// Bytes of a connection id.
+const CONNECTION_ID_BYTES: usize = 8;
+
+impl Peers {
+    /// Those of the addresses at which no node answers. A node that may use no sockets of its own finds none.
+    pub async fn probe_unreachable(
+        &self,
+        addresses: impl IntoIterator<Item = SocketAddr>,
+    ) -> Vec<SocketAddr> {
+        if !self.mesh.liveness.is_enabled() {
+            return Vec::new();
+        }
+        let (ipv4, ipv6): (BTreeSet<_>, BTreeSet<_>) =
+            addresses.into_iter().partition(SocketAddr::is_ipv4);
+        let (mut unreachable, unreachable_ipv6) = tokio::join!(
+            probe(Ipv4Addr::UNSPECIFIED.into(), ipv4),
+            probe(Ipv6Addr::UNSPECIFIED.into(), ipv6)
+        );
+        unreachable.extend(unreachable_ipv6);
+        unreachable
+    }
+}
+
+/// Knocks at all addresses, and returns those that stay silent.
+pub(super) async fn probe(from: IpAddr, mut unresponsive: BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
+    if !unresponsive.is_empty()
+        && let Err(error) = probe_from(from, &mut unresponsive).await
+    {
+        // Without a socket, nothing is known.
+        tracing::debug!(target: "orbweb::peers::knock", %error, "port.not_tried");
+        unresponsive.clear();
+    }
+    unresponsive.into_iter().collect()
+}
+
+async fn probe_from(from: IpAddr, unresponsive: &mut BTreeSet<SocketAddr>) -> io::Result<()> {
+    let socket = UdpSocket::bind((from, 0)).await?;
+    let (packet, mut response) = (probe_packet(), [0; 64]);
+    for _ in 0..ATTEMPTS {
+        for address in unresponsive.iter() {
+            // An address that can't be reached stays silent.
+            let _lost = socket.send_to(&packet, address).await;
+        }
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+        while !unresponsive.is_empty() {
+            match timeout_at(deadline, socket.recv_from(&mut response)).await {
+                Ok(Ok((_, node))) => drop(unresponsive.remove(&node)),
+                // The system tells of a port without a process.
+                Ok(Err(_)) => {}
+                Err(_) => break,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The beginning of a connection in a version that nobody speaks.
+fn probe_packet() -> Vec<u8> {
+    let mut packet = vec![0xc0];
+    packet.extend(RESERVED_VERSION);
+    for id in [rand::random::<[u8; CONNECTION_ID_BYTES]>(), rand::random()] {
+        packet.push(CONNECTION_ID_BYTES as u8);
+        packet.extend(id);
+    }
+    packet.resize(PACKET_BYTES, 0);
+    packet
+}

@@ -1,0 +1,96 @@
+//! The shapes of the JSON that services send, and of the answers of the server API.
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+/// An event for some channels.
+#[derive(Deserialize)]
+pub(super) struct EventBody {
+    pub(super) name: String,
+    pub(super) data: Value,
+    #[serde(default)]
+    pub(super) channels: Vec<String>,
+    #[serde(default)]
+    pub(super) channel: Option<String>,
+    #[serde(default)]
+    pub(super) socket_id: Option<String>,
+    #[serde(default)]
+    pub(super) info: Option<String>,
+}
+
+/// Several events.
+#[derive(Deserialize)]
+pub(super) struct BatchBody {
+    pub(super) batch: Vec<EventBody>,
+}
+
+/// Result of `channels`.
+#[derive(Deserialize)]
+pub(super) struct ChannelsResult {
+    pub(super) channels: BTreeMap<String, ClientCount>,
+}
+
+/// A channel with its subscribers.
+#[derive(Deserialize)]
+pub(super) struct ClientCount {
+    pub(super) num_clients: u64,
+}
+
+/// Result of `presence_stats`.
+#[derive(Deserialize)]
+pub(super) struct PresenceStatsResult {
+    pub(super) num_users: u64,
+}
+
+/// Result of `presence`.
+#[derive(Deserialize)]
+pub(super) struct PresenceResult {
+    pub(super) presence: BTreeMap<String, PresenceEntry>,
+}
+
+/// One client.
+#[derive(Deserialize)]
+pub(super) struct PresenceEntry {
+    pub(super) user: String,
+}
+
+/// Its data goes on as it came.
+#[derive(Serialize)]
+pub(super) struct BroadcastParams {
+    pub(super) channels: Vec<String>,
+    pub(super) data: Box<RawValue>,
+    pub(super) tags: BTreeMap<String, String>,
+}
+
+/// Result of `broadcast`.
+#[derive(Deserialize)]
+pub(super) struct BroadcastResult {
+    pub(super) responses: Vec<BroadcastResponse>,
+}
+
+/// The outcome for one channel.
+#[derive(Deserialize)]
+pub(super) struct BroadcastResponse {
+    pub(super) error: Option<BroadcastError>,
+}
+
+/// The error, if there is one.
+#[derive(Deserialize)]
+pub(super) struct BroadcastError {
+    pub(super) code: u32,
+    pub(super) message: String,
+}
+
+/// Result of `history`.
+#[derive(Deserialize)]
+pub(super) struct HistoryResult {
+    pub(super) publications: Vec<HistoryEntry>,
+}
+
+/// One publication.
+#[derive(Deserialize)]
+pub(super) struct HistoryEntry {
+    pub(super) data: Box<RawValue>,
+}

@@ -1,0 +1,75 @@
+//! Sees in the events of the cores which publications they are about to order or to copy.
+use std::sync::Arc;
+
+use super::{OpenSpan, SpanKind, Tracer};
+use crate::delivery::event::{Event, RequestKind};
+use crate::delivery::state_machine::StateMachine;
+use crate::protocol::channel::Channel;
+use crate::protocol::message::Message;
+use crate::protocol::peer::{Change, Operation, OperationBody, PeerFrame, Query};
+
+impl Tracer {
+    /// Begins a span for each followed publication that an event brings. End them when the cores have handled it.
+    pub fn start_event_spans(&self, event: &Event, machine: &StateMachine) -> Vec<OpenSpan> {
+        let Some(state) = &self.0 else { return Vec::new() };
+        match event {
+            Event::Request(request) => {
+                let placement = &machine.ownership().cluster_state().placement;
+                let slot = request.channel.slot(state.slots);
+                let message = match &request.kind {
+                    // Another owner makes its own span.
+                    _ if placement.preferred_owner(slot) != Some(state.me) => None,
+                    RequestKind::Operation(
+                        OperationBody::Publish { message, .. }
+                        | OperationBody::PublishTransient { message, .. },
+                    )
+                    | RequestKind::Fanout(message) => Some(message),
+                    _ => None,
+                };
+                let start_span = |message: &Arc<Message>| {
+                    self.start_child_span(message, SpanKind::Owner, &request.channel)
+                };
+                message.and_then(start_span).map(|span| *span).into_iter().collect()
+            }
+            Event::Frames { frames, .. } => {
+                frames.iter().flat_map(|it| self.start_frame_spans(it)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn start_frame_spans(&self, frame: &PeerFrame) -> Vec<OpenSpan> {
+        let owner_span = |message: &Message, channel: &Channel| {
+            self.start_child_span(message, SpanKind::Owner, channel)
+                .map(|span| *span)
+                .into_iter()
+                .collect()
+        };
+        match frame {
+            PeerFrame::Operation(Operation {
+                channel,
+                body:
+                    OperationBody::Publish { message, .. }
+                    | OperationBody::PublishTransient { message, .. },
+                ..
+            })
+            | PeerFrame::Fanout { channel, message, .. }
+            | PeerFrame::Query { channel, query: Query::Fanout(message), .. } => {
+                owner_span(message, channel)
+            }
+            PeerFrame::Replicate { tails } => {
+                let changes = tails.iter().flat_map(|tail| &tail.changes);
+                let replicated = changes.filter_map(|change| match &**change {
+                    Change::Publish { channel, entry, .. } => self.start_child_span(
+                        &entry.publication.message,
+                        SpanKind::Replicate,
+                        channel,
+                    ),
+                    _ => None,
+                });
+                replicated.map(|span| *span).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
